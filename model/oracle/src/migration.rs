@@ -203,7 +203,7 @@ fn has_worked(process: &Participant, symptom: &Symptom) -> bool {
 impl Oracle {
     /// Returns what each process of `group` has done in each serial run. A group consists of
     /// identical processes, such as `worker-1` and `worker-2` in the group `worker`.
-    fn serial_processes(&self, group: &str) -> impl Iterator<Item = &Participant> {
+    pub(crate) fn serial_processes(&self, group: &str) -> impl Iterator<Item = &Participant> {
         let all = self.samples.iter().flat_map(|sample| &sample.processes);
         all.filter(move |process| *process.group == *group)
     }

@@ -19,7 +19,7 @@ use crate::overwrites::{self, Column};
 use crate::shift::Shifts;
 use crate::varying::VARIES;
 use crate::volatility::Volatility;
-use crate::{Run, SerialRun, describe, fences, judge};
+use crate::{Answer, Run, SerialRun, describe, fences, judge};
 
 /// The base tolerance for comparing two timestamps, in microseconds. The duration of the runs is
 /// added to it. Some tolerance is needed even if the runs took no time, because the clock of a
@@ -578,6 +578,20 @@ impl Oracle {
         self.watched.iter().any(|column| {
             let mut batch = Statement::batch(sql, dialect);
             batch.any(|statement| statement.selects(&column.table, &column.name))
+        })
+    }
+
+    /// Returns whether a program of `group` ends in the same way as with `exit` in some serial run: with
+    /// the same status, and with the same types of unhandled exceptions.
+    ///
+    /// Such an exit is no finding, so a lock that the program still holds is reported as a leak. After
+    /// any other failure, a leak would take the place of the error that has caused it.
+    pub fn accepts_exit(&self, group: &str, exit: &Answer) -> bool {
+        let mut answers = self.serial_processes(group).flat_map(|p| &p.answers);
+        answers.any(|serial| {
+            serial.text == exit.text
+                && serial.kind == exit.kind
+                && serial.exceptions == exit.exceptions
         })
     }
 

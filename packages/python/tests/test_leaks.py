@@ -37,6 +37,13 @@ db.execute("INSERT INTO version VALUES (1)")
 db.close()
 """
 
+FAIL_IF_SECOND = """
+if db.execute("SELECT FROM version").fetchall():
+    raise RuntimeError("sold out")
+db.execute("INSERT INTO version VALUES (1)")
+db.close()
+"""
+
 INSERT = 'db.execute("INSERT INTO version VALUES (1)")\n'
 
 NAMED_LOCK = """
@@ -75,6 +82,10 @@ def test_a_connection_that_only_the_interpreter_closes_leaks_its_lock(tmp_path, 
 
 def test_the_race_that_has_made_a_program_fail_is_reported_instead_of_its_lock(tmp_path, backend):
     assert check(tmp_path, backend, LOCK + FAIL_IN_RACE)["property"] == "no race"
+
+
+def test_a_failure_that_needs_no_concurrency_does_not_hide_its_leak(tmp_path, backend):
+    assert check(tmp_path, backend, LOCK + FAIL_IF_SECOND)["property"] == "no leak"
 
 
 @pytest.mark.long

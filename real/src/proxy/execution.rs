@@ -80,7 +80,7 @@ pub(crate) enum Observation {
     Deadlock(Arc<str>),
     /// A process has finished, but still holds a lock or an open transaction. The string is a
     /// message that names the process and the resource.
-    Leak(String),
+    Leak(usize, String),
     /// The server has rejected a step of this process's script as invalid SQL, and the step does
     /// not handle that error. The other fields are the error and a message for the user.
     InvalidSql(usize, DbError, String),
@@ -523,7 +523,8 @@ impl<'a> Execution<'a> {
             connection.status = TransactionStatus::Idle;
             if let Some(resource) = self.database.dbms.held_resource(self, at)? {
                 let detail = format!("{actor} has finished but still holds {resource}");
-                self.observations.push(Observation::Leak(detail));
+                let process = self.connections[at].process;
+                self.observations.push(Observation::Leak(process, detail));
             }
         }
         self.close_backend(at)?;

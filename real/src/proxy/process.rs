@@ -481,10 +481,8 @@ impl Execution<'_> {
             self.release_reports(process, usize::MAX)?;
         }
         let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
-        let member = &self.members[process];
-        let is_crash =
-            |exit: &Exit| exit.is_like_crash(member.may_fail, member.has_lost_connection);
-        let has_crashed = reaction.exit.iter().any(is_crash);
+        let has_lost = self.members[process].has_lost_connection;
+        let has_crashed = reaction.exit.iter().any(|e| e.is_like_crash(has_lost));
         if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
             self.observations.push(Observation::Failed(process, reason));
         }
@@ -894,7 +892,7 @@ impl Execution<'_> {
                 && let Some(resource) = self.database.dbms.held_resource(self, at)?
             {
                 let detail = format!("{} has finished but still holds {resource}", self.label(at));
-                self.observations.push(Observation::Leak(detail));
+                self.observations.push(Observation::Leak(process, detail));
             }
         }
         Ok(())

@@ -513,11 +513,9 @@ impl Exit {
     }
 
     /// Returns whether the program is treated as if it had crashed, so that the locks which it still
-    /// holds are no leak. That is so after any failure, because a leak would hide the error that has
-    /// caused it. The exception is a program that the user has allowed to fail (`may_fail`), unless it
-    /// has lost a connection to the database.
-    pub fn is_like_crash(&self, may_fail: bool, has_lost_connection: bool) -> bool {
-        *self != Exit::Success && (!may_fail || has_lost_connection)
+    /// holds are no leak. That is so if it has failed after losing a connection to the database.
+    pub fn is_like_crash(&self, has_lost_connection: bool) -> bool {
+        has_lost_connection && *self != Exit::Success
     }
 
     /// Describes the end, such as "exit status 1", unless it is a success.

@@ -59,10 +59,8 @@ enum Arrival {
 pub(super) async fn act(
     recording: &RefCell<Recording>,
     mut worker: Worker,
-    is_allowed_to_fail: bool,
+    mut may_fail: bool,
 ) -> Ended {
-    // An error that Rowlock itself causes excuses a failure too.
-    let mut may_fail = is_allowed_to_fail;
     let rewriter = recording.borrow().rewriter.clone();
     let mut idle = BTreeMap::from([(0, rewritten(worker.session(), rewriter.as_ref()))]);
     let host = &worker.host;
@@ -124,7 +122,7 @@ pub(super) async fn act(
         if let Some(exit) = &step.behavior.exit {
             let stdout = bindings.instantiate(&step.behavior.stdout);
             host.answer(Answer::of_exit(exit.status(), &printed, &errors).with_output(&stdout));
-            let has_crashed = exit.is_like_crash(is_allowed_to_fail, has_lost_session);
+            let has_crashed = exit.is_like_crash(has_lost_session);
             // The other sessions stay open, so that the explorer can check them for leaked locks
             // before it closes them.
             for (at, session) in idle {

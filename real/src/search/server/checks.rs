@@ -157,7 +157,11 @@ impl<'a> Checks<'a> {
                     let detail = format!("the statement of {victim} was aborted by a deadlock");
                     self.report(Guarantee::NoDeadlock.into(), detail);
                 }
-                Observation::Leak(detail) => self.report(Guarantee::NoLeak.into(), detail),
+                Observation::Leak(process, detail) => {
+                    if !self.would_hide_failure(run, process)? {
+                        self.report(Guarantee::NoLeak.into(), detail);
+                    }
+                }
                 // While a counterexample is confirmed, invalid SQL is reported as a difference from
                 // the simulator instead of as an error.
                 Observation::InvalidSql(..) if self.only.is_some() => {}
@@ -174,6 +178,20 @@ impl<'a> Checks<'a> {
             }
         }
         Ok(self.breach.take())
+    }
+
+    /// Returns whether reporting a leak of `process` would hide its failure. See [`Oracle::accepts_exit`].
+    fn would_hide_failure(&self, run: &mut Execution<'_>, process: usize) -> Result<bool, Halt> {
+        let member = &run.members[process];
+        let has_failed = member.exit.iter().any(|exit| exit.failure().is_some());
+        // A confirmation looks only for its own property, so it can hide no other.
+        if !has_failed || member.may_fail || self.only.is_some() {
+            return Ok(false);
+        }
+        let answers = run.answers(process)?;
+        let group = &run.members[process].group;
+        let judged = self.oracle.zip(answers.last());
+        Ok(!judged.is_some_and(|(oracle, exit)| oracle.accepts_exit(group, exit)))
     }
 
     /// Checks the state in which every process has ended.

@@ -38,7 +38,7 @@ impl Execution<'_> {
 
     /// Returns the answers that a process has given so far: its HTTP responses if it is a server,
     /// or else the way in which it has exited, with its output.
-    fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
+    pub(super) fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
         let member = &self.members[process];
         let is_server = member.server.state.is_some() || !member.server.responses.is_empty();
         let mut answers = member.server.answers.clone();

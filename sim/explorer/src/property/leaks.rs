@@ -4,7 +4,9 @@
 use rowlock_model::Guarantee;
 use rowlock_model::finding::{Finding, FindingKind};
 
+use crate::runtime::Completion;
 use crate::state::global::{ClientState, GlobalState, PathAbort};
+use crate::state::trie::NodeId;
 
 impl GlobalState {
     fn reports_leaks(&self) -> bool {
@@ -28,10 +30,25 @@ impl GlobalState {
         }
     }
 
+    /// Returns whether reporting a leak would hide the failure of a process that has finished at `last`. See
+    /// [`Oracle::accepts_exit`](rowlock_oracle::Oracle::accepts_exit).
+    fn would_hide_failure(&self, process: usize, last: NodeId) -> bool {
+        let actor = &self.config.actors[process];
+        let node = self.tries[actor.trie].node(last);
+        let is_accepted = || {
+            let race = self.race.as_ref()?;
+            let oracle = race.serial_results.oracle.as_ref()?;
+            Some(oracle.accepts_exit(&race.specs[actor.trie].name, node.answers().last()?))
+        };
+        actor.is_external
+            && matches!(node.finish, Some(Completion::Failed(_)))
+            && is_accepted() != Some(true)
+    }
+
     /// Checks for resources that a finished process holds permanently. Closed or lost sessions are
     /// exempt, because the server releases their resources when it detects the disconnect.
-    pub(super) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
-        if !self.reports_leaks() {
+    pub(super) fn check_leaks(&self, process: usize, last: NodeId) -> Result<(), PathAbort> {
+        if !self.reports_leaks() || self.would_hide_failure(process, last) {
             return Ok(());
         }
         for (at, conn) in self.state.connections.iter().enumerate() {

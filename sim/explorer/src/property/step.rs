@@ -2,6 +2,7 @@
 //! evaluated during a step instead of after it.
 
 use crate::state::global::{GlobalState, PathAbort, StepChecks};
+use crate::state::trie::NodeId;
 
 /// The built-in checks that must run during a step instead of after it, such as the check that a
 /// finishing process has released its locks.
@@ -12,8 +13,13 @@ impl StepChecks for BuiltInChecks {
         global.is_answer(process)
     }
 
-    fn check_leaks(&self, global: &GlobalState, process: usize) -> Result<(), PathAbort> {
-        global.check_leaks(process)
+    fn check_leaks(
+        &self,
+        global: &GlobalState,
+        process: usize,
+        last: NodeId,
+    ) -> Result<(), PathAbort> {
+        global.check_leaks(process, last)
     }
 
     fn check_history(&self, global: &mut GlobalState) -> Result<(), PathAbort> {

@@ -179,7 +179,7 @@ impl GlobalState {
                 self.findings.has_further_round = true;
                 if old.rounds + 1 >= self.config.rounds {
                     self.end_process(process, Phase::Done);
-                    return self.check_finished(process);
+                    return self.check_finished(process, node);
                 }
                 let rounds = old.rounds + 1;
                 self.set_process(process, ProcessState { rounds, ..old });
@@ -286,7 +286,7 @@ impl GlobalState {
                 // server.
                 if self.node(process).pending.is_empty() {
                     self.end_process(process, Phase::Done);
-                    self.check_finished(process)?;
+                    self.check_finished(process, id)?;
                     if self.config.actors[process].is_external {
                         self.close_connections(process);
                     }
@@ -402,10 +402,10 @@ impl GlobalState {
     }
 
     /// Checks that a process has released all its resources, if it has finished and the guarantee
-    /// `no leak` is enabled.
-    fn check_finished(&self, process: usize) -> Result<(), PathAbort> {
+    /// `no leak` is enabled. `last` is the node at which it has finished.
+    fn check_finished(&self, process: usize, last: NodeId) -> Result<(), PathAbort> {
         if self.config.no_leak && self.state.processes[process].phase == Phase::Done {
-            self.step_checks.check_leaks(self, process)?;
+            self.step_checks.check_leaks(self, process, last)?;
         }
         Ok(())
     }

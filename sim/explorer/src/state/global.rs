@@ -246,8 +246,13 @@ pub(crate) trait StepChecks {
     fn is_answer(&self, global: &GlobalState, process: usize) -> bool;
 
     /// Checks that a process that has just finished has released all its resources, such as locks.
-    /// Called only if [`Config::no_leak`] is set.
-    fn check_leaks(&self, global: &GlobalState, process: usize) -> Result<(), PathAbort>;
+    /// Called only if [`Config::no_leak`] is set. `last` is the node at which the process has finished.
+    fn check_leaks(
+        &self,
+        global: &GlobalState,
+        process: usize,
+        last: NodeId,
+    ) -> Result<(), PathAbort>;
 
     /// Checks the recorded reads and writes ([`State::history`]) for isolation anomalies. Called
     /// after a transaction has ended.
