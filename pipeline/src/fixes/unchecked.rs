@@ -73,8 +73,12 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     let is_update_in_routine = is_in_routine(history.violation, &blame.check)
         && changed.is_some_and(|change| change.kind != ChangeKind::Insert);
     let is_one_write = blame.check.event == blame.act.event && !check.statement.writes().is_empty();
+    let is_serialized = history.violation.blamed_levels() == [Isolation::Serializable].into()
+        && matches!(act.outcome, Some(Outcome::Failed(e)) if e.class == ErrorClass::Serialization);
     let need = if blame.kind == BlameKind::Deadlock {
         Need::LockOrder
+    } else if is_serialized {
+        Need::RetryTransaction
     } else if blame.kind == BlameKind::Interrupted && blame.interference.is_some() {
         Need::ReadWithWrite
     } else if blame.kind == BlameKind::Interrupted {

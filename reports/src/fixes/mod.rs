@@ -285,6 +285,9 @@ pub enum Need {
     /// The write failed with a duplicate key that was computed from an earlier read, such as the
     /// highest number plus one. The code must repeat the read and the write.
     RetryDuplicate,
+    /// All transactions run at SERIALIZABLE, and the server has aborted one to prevent the race. The
+    /// code must repeat that transaction.
+    RetryTransaction,
     /// The code reads one row and later writes that same row. The row must not change in between.
     KeepRows,
     /// The rows that the code reads must not change until the write that relies on them. Unlike

@@ -276,6 +276,14 @@ impl Unchecked {
                 format!("from {act}, starting again with {check}"),
                 None,
             ),
+            Need::RetryTransaction => (
+                "retry the whole transaction after error 40001 (serialization failure)".to_owned(),
+                format!("starting again with {check}"),
+                Some(
+                    "At SERIALIZABLE, the server prevents this race by aborting one of the transactions."
+                        .to_owned(),
+                ),
+            ),
             Need::KeepRows => (
                 format!("keep the checked rows of {table} from changing"),
                 span,

@@ -487,6 +487,16 @@ fn a_level_is_raised_in_the_step_that_has_chosen_it() {
 }
 
 #[test]
+fn code_that_has_chosen_serializable_is_only_advised_to_retry() {
+    let begin = "{ sql = 'BEGIN ISOLATION LEVEL SERIALIZABLE' }";
+    let steps = format!("{begin}, {INCREMENT}, {{ sql = 'COMMIT' }}");
+    let check =
+        "never = [{ name = 'abort', event = \"step.class == 'serialization'\", at_most = 0 }]";
+    let advice = fixes("postgres", check, &steps).unchecked.unwrap();
+    assert_eq!(advice.need, Need::RetryTransaction);
+}
+
+#[test]
 fn the_default_is_raised_too_if_one_transaction_uses_it() {
     let processes = format!(
         "{{ name = 'a', step = [{}] }}, {{ name = 'b', step = [{}] }}",
