@@ -279,10 +279,12 @@ def summarize(name: str, output: Output) -> Result:
         raise Failure(f"exit code {output.code}:\n{output.errors}")
     (case,) = output.objects("case")
     rows = case.get("faults", {}).get("rows", [])
+    # A check with --only-series has no budget, so its transitions stand in for its steps.
+    counts = case.get("counts", {})
     result = {
         "exit": output.code,
         "verdict": case["verdict"] + (f": {case['property']}" if "property" in case else ""),
-        "steps": case.get("counts", {}).get("steps", 0),
+        "steps": counts.get("steps", counts.get("transitions", 0)),
         "cpu": round(output.cpu, 1),
         "notes": len(case.get("notes", [])),
         "report": hashlib.sha256(text_report(output).encode()).hexdigest()[:8],
@@ -323,6 +325,8 @@ PREPARING = threading.Lock()
 def run(name: str, prepare: Preparation, args: argparse.Namespace) -> Result:
     with tempfile.TemporaryDirectory(prefix="workers-") as temporary:
         scratch = Path(temporary).resolve()
+        # If Rowlock runs as root, it starts a real server as another user.
+        scratch.chmod(0o755)
         (scratch / "check").mkdir()
         with PREPARING:
             command = prepare(scratch / "check")
