@@ -16,8 +16,7 @@ use rowlock_supervisor::{Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
-use self::disruption::Availability;
-pub use self::disruption::{Admission, closing_error};
+pub use self::disruption::{Admission, Availability, closing_error};
 use self::driven::Backoff;
 use self::server_clock::ServerClock;
 use self::templates::Origin;
@@ -407,7 +406,7 @@ impl Instance {
 
     /// Expires the first virtual timer of the idle program. Returns whether it has one.
     fn expire_timer(&mut self) -> bool {
-        self.availability.recent_rejections = 0;
+        self.availability.note_timer();
         let supervisor = self.supervisor().filter(|s| s.next_deadline().is_some());
         let has_timer = supervisor.is_some();
         match supervisor {

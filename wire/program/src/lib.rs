@@ -36,6 +36,7 @@ mod http;
 mod identify;
 mod idle;
 mod idle_signal;
+mod in_memory;
 mod instance;
 mod listener;
 mod network;
@@ -82,11 +83,12 @@ pub use http::credential::Credential;
 pub use http::journal::{Entry as JournalEntry, RouteMatch, Worker};
 pub use http::proxy::{Exchange, HttpProxy, Reply};
 pub use idle_signal::START_UP_ADVICE;
-pub use instance::{Admission, Instance, Templates, closing_error};
+pub use in_memory::{InMemory, Startup};
+pub use instance::{Admission, Availability, Instance, Templates, closing_error};
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
 pub use rowlock_supervisor::{
-    Address, Cost, Environment, Supervisor, restore_descriptor_limit, sqlite,
+    Address, Cost, Environment, REFUSALS_PER_TIMER, Supervisor, restore_descriptor_limit, sqlite,
 };
 pub use scanning::{DatabaseService, Scanning};
 pub use stack_logger::{GoWrite, SqliteStatement};
@@ -110,7 +112,7 @@ pub struct Program {
     /// those that share the file.
     sqlite: Option<(sqlite::ScheduledFile, usize)>,
     /// The function that starts the program, if it runs [in memory](Program::in_memory).
-    in_memory: Option<fn() -> Box<dyn Driven>>,
+    in_memory: Option<InMemory>,
 }
 
 /// Whether the instances of a program load a stack logger, which is a hook that records the call
@@ -243,11 +245,18 @@ impl Program {
 
     /// A program that is no process, but the value that `start` returns. It lets a search be tested
     /// with a scripted program. Only [`start_driven`](Self::start_driven) can start it.
-    pub fn in_memory(start: fn() -> Box<dyn Driven>) -> Program {
-        Program {
-            in_memory: Some(start),
-            ..Program::command(Vec::new(), None)
-        }
+    pub fn in_memory(
+        start: impl Fn(Startup) -> Box<dyn Driven> + Send + Sync + 'static,
+    ) -> Program {
+        Program::command(Vec::new(), None).replaced_by(Some(InMemory::new(start)))
+    }
+
+    /// Lets a command run [in memory](Self::in_memory) if there is a `replacement`, which gets the words
+    /// of the command.
+    #[must_use]
+    pub fn replaced_by(mut self, replacement: Option<InMemory>) -> Program {
+        self.in_memory = replacement;
+        self
     }
 
     /// Returns whether the program can be given virtual clocks on this system.
@@ -431,8 +440,8 @@ impl Program {
         allows_network: bool,
         files: &Files,
     ) -> Result<Box<dyn Driven>, ProgramError> {
-        Ok(match self.in_memory {
-            Some(start) => start(),
+        Ok(match &self.in_memory {
+            Some(in_memory) => in_memory.start(self, environment, process::COMMAND_STEPS),
             None => Box::new(self.start_supervised(environment, allows_network, files)?),
         })
     }
@@ -495,9 +504,14 @@ impl Exit {
         Exit::Failure(format!("killed by signal {number}"))
     }
 
+    /// Returns the end of a program that does not handle `SIGTERM`, and has received it.
+    pub fn by_sigterm() -> Exit {
+        Exit::by_signal(nix::libc::SIGTERM)
+    }
+
     /// Returns whether `SIGTERM` has ended the program.
     pub fn is_by_sigterm(&self) -> bool {
-        *self == Exit::by_signal(nix::libc::SIGTERM)
+        *self == Exit::by_sigterm()
     }
 
     /// Returns the exit status, or the reason why there is none.

@@ -23,11 +23,11 @@ use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
 
 /// The [steps](work) that the start of a command costs. An interpreter that loads a database driver
 /// takes about as long as this many replies.
-const COMMAND_STEPS: u64 = 150;
+pub(crate) const COMMAND_STEPS: u64 = 150;
 
 /// The steps that a start costs if no interpreter has to be loaded: that of a copy, a forked
 /// function or a Rust closure.
-const FORK_STEPS: u64 = 20;
+pub(crate) const FORK_STEPS: u64 = 20;
 
 /// The first argument of the command with which the crate `rowlock` starts a closure.
 const CLOSURE_OPTION: &str = "--rowlock-client";

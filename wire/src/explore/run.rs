@@ -465,9 +465,9 @@ impl Run {
                 Activity::Connected(id) => {
                     // A `CancelRequest` repeats this key, and so identifies its connection.
                     self.greeting.secret = id.0.cast_signed();
-                    let admission = self.program.instance_mut().map(Instance::admit);
+                    let admission = self.program.admit();
                     let mut link = Link {
-                        is_postponed: admission == Some(Admission::Postpone),
+                        is_postponed: admission == Admission::Postpone,
                         connection: self.greeting.accept(),
                         session: None,
                         new_request: None,
@@ -476,7 +476,7 @@ impl Run {
                         cancels_pipeline: false,
                         is_ending: false,
                     };
-                    if let Some(Admission::Reject(error)) = admission {
+                    if let Admission::Reject(error) = admission {
                         link.connection.reject(error);
                     }
                     self.links.insert(id, link);

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::verdict::{Bounds, Exploration, Verdict};
+use rowlock_program::Exit;
 use rowlock_program::driver::Driven;
-use rowlock_program::{Exit, Program};
 
-use crate::scripted::{Event, EventLoop, Scripted};
+use crate::event_loop::{Event, EventLoop, in_memory};
 use crate::timers::{assert_violated, search_after, search_on_mysql};
 
 const INCREMENT: &str = "UPDATE counter SET n = n + 1";
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_millis(200);
 fn search(programs: &[fn() -> Box<dyn Driven>], delays: u32) -> Exploration {
     let setup = "CREATE TABLE log (n int); CREATE TABLE counter (n int); \
                  INSERT INTO counter VALUES (0)";
-    let programs = Vec::from_iter(programs.iter().copied().map(Program::in_memory));
+    let programs = Vec::from_iter(programs.iter().copied().map(in_memory));
     let bounds = Bounds {
         delays: Some(delays),
         ..Bounds::default()
@@ -33,7 +33,7 @@ fn search(programs: &[fn() -> Box<dyn Driven>], delays: u32) -> Exploration {
 fn canceling(sql: &'static str, recover: fn(&mut EventLoop)) -> Box<dyn Driven> {
     let mut has_canceled = false;
     let mut has_reply = false;
-    Scripted::start(move |program, event| {
+    EventLoop::start(move |program, event| {
         has_reply |= event == Event::Reply("work");
         match event {
             Event::Start => program.connect(),
@@ -72,7 +72,7 @@ fn retry_if_aborted(program: &mut EventLoop) {
 
 /// Returns a program that locks the counter for longer than `TIMEOUT`.
 fn holder() -> Box<dyn Driven> {
-    Scripted::start(|program, event| match event {
+    EventLoop::start(|program, event| match event {
         Event::Start => program.connect(),
         Event::Connected => program.send("lock", "BEGIN; SELECT FROM counter FOR UPDATE"),
         Event::Reply("lock") => program.set_timeout("work", TIMEOUT * 2),
@@ -122,7 +122,7 @@ fn the_scope_states_that_a_script_is_not_canceled_between_its_statements() {
 #[test]
 fn the_scope_states_that_a_run_ends_at_kill_query() {
     let found = search_on_mysql(|| {
-        Scripted::start(|program, event| match event {
+        EventLoop::start(|program, event| match event {
             Event::Start => program.connect_to_mysql(),
             Event::Connected => program.send("ping", "SELECT 1"),
             Event::Reply("ping") => {

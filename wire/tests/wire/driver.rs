@@ -7,7 +7,7 @@ use rowlock_program::driver::{
     self, Backend, Driven, Idling, Pace, Reaction, Sleep, SleepEnd, SleepLimit,
 };
 
-use crate::scripted::{Event, Scripted};
+use crate::event_loop::{Event, EventLoop};
 
 const TICK: Duration = Duration::from_millis(100);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -73,7 +73,7 @@ fn follow(program: Box<dyn Driven>, limit: SleepLimit, pace: Pace) -> Sleep {
 
 /// Returns a program that connects after `delay`, and has a silent timer with this period.
 fn late_worker(delay: Duration, period: Duration) -> Box<dyn Driven> {
-    Scripted::start(move |program, event| match event {
+    EventLoop::start(move |program, event| match event {
         Event::Start => {
             program.set_interval("monitor", period);
             program.set_timeout("work", delay);
@@ -141,7 +141,7 @@ fn a_program_with_few_timers_is_followed_beyond_the_horizon() {
 #[test]
 fn a_minute_that_a_program_counts_in_ticks_is_not_stretched() {
     let mut ticks = 0;
-    let program = Scripted::start(move |program, _| {
+    let program = EventLoop::start(move |program, _| {
         ticks += 1;
         if ticks > 600 {
             program.connect();
@@ -155,7 +155,7 @@ fn a_minute_that_a_program_counts_in_ticks_is_not_stretched() {
 
 #[test]
 fn only_a_program_without_timers_is_known_to_stay_asleep() {
-    let program = Scripted::start(|program, event| {
+    let program = EventLoop::start(|program, event| {
         if event == Event::Start {
             program.set_timeout("keep-alive", TICK);
         }

@@ -7,10 +7,10 @@
 use std::ops::Range;
 
 use rowlock_model::verdict::{Bounds, Verdict};
+use rowlock_program::Exit;
 use rowlock_program::driver::Driven;
-use rowlock_program::{Exit, Program};
 
-use crate::scripted::{Event, Scripted};
+use crate::event_loop::{Event, EventLoop, in_memory};
 use crate::timers::{assert_violated, search_after, search_on_mysql};
 
 /// The lease makes the search try a pause of a minute, whatever it knows about the programs.
@@ -48,7 +48,7 @@ impl Seen {
 /// Returns a program that sends `STATEMENTS`, and then writes the bad row if `is_bad` says so.
 fn worker(is_bad: fn(&Seen) -> bool) -> Box<dyn Driven> {
     let mut seen = Seen::default();
-    Scripted::start(move |program, event| {
+    EventLoop::start(move |program, event| {
         let now = program.read_monotonic_clock();
         match event {
             Event::Start => program.connect(),
@@ -71,7 +71,7 @@ fn worker(is_bad: fn(&Seen) -> bool) -> Box<dyn Driven> {
 }
 
 fn competitor() -> Box<dyn Driven> {
-    Scripted::start(|program, event| match event {
+    EventLoop::start(|program, event| match event {
         Event::Start => program.connect(),
         Event::Connected => program.send("write", "INSERT INTO log VALUES (2)"),
         Event::Reply(_) => program.exit(Exit::Success),
@@ -80,7 +80,7 @@ fn competitor() -> Box<dyn Driven> {
 }
 
 fn verdict_of(starts: &[fn() -> Box<dyn Driven>]) -> Verdict {
-    let programs = Vec::from_iter(starts.iter().copied().map(Program::in_memory));
+    let programs = Vec::from_iter(starts.iter().copied().map(in_memory));
     search_after(SETUP, &programs, Bounds::default()).verdict
 }
 
@@ -127,7 +127,7 @@ fn a_program_that_notices_the_end_of_its_lease_gets_no_false_alarm() {
 #[test]
 fn histories_that_branch_after_a_deadline_share_the_runs_that_stay_below_it() {
     let start: fn() -> Box<dyn Driven> = || {
-        Scripted::start(|program, event| match event {
+        EventLoop::start(|program, event| match event {
             Event::Start => program.connect(),
             Event::Connected => program.send("work", STATEMENTS[3]),
             Event::Reply("work") if program.read_monotonic_clock().as_secs() >= 30 => {
@@ -143,7 +143,7 @@ fn histories_that_branch_after_a_deadline_share_the_runs_that_stay_below_it() {
         delays: Some(1),
         ..Bounds::default()
     };
-    let exploration = search_after(SETUP, &[start, competitor].map(Program::in_memory), bounds);
+    let exploration = search_after(SETUP, &[start, competitor].map(in_memory), bounds);
     assert_eq!(exploration.verdict, Verdict::Holds);
     assert_eq!(exploration.counts.program_runs, 36);
 }
@@ -154,7 +154,7 @@ fn histories_that_branch_after_a_deadline_share_the_runs_that_stay_below_it() {
 fn a_program_can_be_paused_at_a_statement_that_no_other_session_can_observe() {
     let found = search_on_mysql(|| {
         let mut last_seconds = 0;
-        Scripted::start(move |program, event| {
+        EventLoop::start(move |program, event| {
             let now = program.read_monotonic_clock().as_secs();
             let is_overdue = now - std::mem::replace(&mut last_seconds, now) > 15;
             match event {

@@ -10,7 +10,7 @@ use rowlock_mysql::flavor::Flavor;
 use rowlock_program::driver::Driven;
 use rowlock_program::{Exit, Program};
 
-use crate::scripted::{Event, EventLoop, Scripted, server};
+use crate::event_loop::{Event, EventLoop, in_memory, server};
 use crate::support::engine;
 use crate::timers::explorer;
 
@@ -29,7 +29,7 @@ fn violation(db: BoxedEngine, program: Program) -> Option<String> {
 /// Returns a program that connects, sends `lock`, and exits in the same turn in which it `CLOSES` its
 /// connection.
 fn locker<const CLOSES: bool>(connect: fn(&mut EventLoop), lock: &'static str) -> Box<dyn Driven> {
-    Scripted::start(move |program, event| match event {
+    EventLoop::start(move |program, event| match event {
         Event::Start => connect(program),
         Event::Connected => program.send("lock", lock),
         _ => {
@@ -43,9 +43,9 @@ fn locker<const CLOSES: bool>(connect: fn(&mut EventLoop), lock: &'static str) -
 
 #[test]
 fn an_advisory_lock_is_a_leak_unless_the_program_closes_its_connection() {
-    let closing = Program::in_memory(|| locker::<true>(EventLoop::connect, LOCK));
+    let closing = in_memory(|| locker::<true>(EventLoop::connect, LOCK));
     assert_eq!(violation(engine(), closing), None);
-    let exiting = Program::in_memory(|| locker::<false>(EventLoop::connect, LOCK));
+    let exiting = in_memory(|| locker::<false>(EventLoop::connect, LOCK));
     assert_eq!(violation(engine(), exiting).unwrap(), "no leak");
 }
 
@@ -53,16 +53,16 @@ fn an_advisory_lock_is_a_leak_unless_the_program_closes_its_connection() {
 fn a_named_lock_of_mysql_is_a_leak_unless_the_program_closes_its_connection() {
     const GET_LOCK: &str = "SELECT GET_LOCK('a', 0)";
     let mysql = || Box::new(MySql::new(Flavor::MYSQL));
-    let closing = Program::in_memory(|| locker::<true>(EventLoop::connect_to_mysql, GET_LOCK));
+    let closing = in_memory(|| locker::<true>(EventLoop::connect_to_mysql, GET_LOCK));
     assert_eq!(violation(mysql(), closing), None);
-    let exiting = Program::in_memory(|| locker::<false>(EventLoop::connect_to_mysql, GET_LOCK));
+    let exiting = in_memory(|| locker::<false>(EventLoop::connect_to_mysql, GET_LOCK));
     assert_eq!(violation(mysql(), exiting).unwrap(), "no leak");
 }
 
 /// Returns an HTTP server whose request takes a lock. It closes the connection `DELAY_MS` milliseconds
 /// after its response.
 fn locking_server<const DELAY_MS: u64>() -> Box<dyn Driven> {
-    Scripted::start(|program, event| match event {
+    EventLoop::start(|program, event| match event {
         Event::Start => program.listen(),
         Event::Request => program.connect(),
         Event::Connected => program.send("lock", LOCK),

@@ -12,7 +12,7 @@ use rowlock_program::driver::Driven;
 use rowlock_program::{Exit, Program};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 
-use crate::scripted::{Event, EventLoop, Scripted, server};
+use crate::event_loop::{Event, EventLoop, in_memory, server};
 use crate::support::engine;
 
 const fn seconds(count: u64) -> Duration {
@@ -32,7 +32,7 @@ pub(crate) fn search_after(setup: &str, programs: &[Program], bounds: Bounds) ->
 /// Like [`search`], but for one program on MySQL.
 pub(crate) fn search_on_mysql(start: fn() -> Box<dyn Driven>) -> Exploration {
     let db = Box::new(MySql::new(Flavor::MYSQL));
-    let programs = [Program::in_memory(start)];
+    let programs = [in_memory(start)];
     search_on(db, "CREATE TABLE log (n int)", &programs, Bounds::default())
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn explorer(mut db: BoxedEngine, programs: &[Program]) -> Explorer {
 }
 
 fn verdict_of(start: fn() -> Box<dyn Driven>) -> Verdict {
-    search(&[Program::in_memory(start)], Bounds::default()).verdict
+    search(&[in_memory(start)], Bounds::default()).verdict
 }
 
 #[track_caller]
@@ -81,7 +81,7 @@ pub(crate) fn assert_violated(verdict: &Verdict) {
 /// after its response.
 fn search_server<const DELAY_S: u64>() -> Exploration {
     let start = || {
-        Scripted::start(|program, event| match event {
+        EventLoop::start(|program, event| match event {
             Event::Start => {
                 program.set_interval("monitor", Duration::from_millis(100));
                 program.listen();
@@ -120,7 +120,7 @@ fn the_scope_states_how_long_the_timers_of_a_server_were_followed() {
 fn impatient(after_timeout: &'static str, add_timers: fn(&mut EventLoop)) -> Box<dyn Driven> {
     let mut has_timed_out = false;
     let mut is_finishing = false;
-    Scripted::start(move |program, event| match event {
+    EventLoop::start(move |program, event| match event {
         Event::Start => program.connect(),
         Event::Connected => {
             program.set_timeout("timeout", seconds(5));
@@ -195,7 +195,7 @@ fn a_slow_reply_arrives_between_a_silent_timeout_and_a_fatal_one() {
 fn a_slow_reply_follows_a_silent_timeout_when_the_sleep_of_another_program_ends() {
     // The bad row is written only between the two statements of this program.
     let sleeper = || {
-        Scripted::start(|program, event| match event {
+        EventLoop::start(|program, event| match event {
             Event::Start => program.connect(),
             Event::Connected => program.send("ping", "SELECT 1"),
             Event::Reply("ping") => program.set_timeout("sleep", seconds(7)),
@@ -213,13 +213,13 @@ fn a_slow_reply_follows_a_silent_timeout_when_the_sleep_of_another_program_ends(
         delays: Some(1),
         ..Bounds::default()
     };
-    assert_violated(&search(&[sleeper, waiter].map(Program::in_memory), bounds).verdict);
+    assert_violated(&search(&[sleeper, waiter].map(in_memory), bounds).verdict);
 }
 
 #[test]
 fn the_scope_states_that_no_reply_has_arrived_between_two_silent_timers() {
     let scope_of = |start| {
-        search(&[Program::in_memory(start)], Bounds::default())
+        search(&[in_memory(start)], Bounds::default())
             .scope
             .to_string()
     };
@@ -253,7 +253,7 @@ fn a_program_that_survives_its_silent_timeout_holds() {
 #[test]
 fn a_silent_timeout_expires_without_a_delay_while_a_statement_waits_for_a_lock() {
     let holder = || {
-        Scripted::start(|program, event| match event {
+        EventLoop::start(|program, event| match event {
             Event::Start => program.connect(),
             Event::Connected => program.send("lock", "BEGIN; LOCK TABLE log"),
             Event::Reply("lock") => program.set_timeout("work", seconds(10)),
@@ -261,7 +261,7 @@ fn a_silent_timeout_expires_without_a_delay_while_a_statement_waits_for_a_lock()
             _ => program.exit(Exit::Success),
         })
     };
-    let programs = [holder, || impatient(BAD_WRITE, |_| {})].map(Program::in_memory);
+    let programs = [holder, || impatient(BAD_WRITE, |_| {})].map(in_memory);
     let bounds = Bounds {
         delays: Some(0),
         ..Bounds::default()
@@ -275,7 +275,7 @@ fn a_silent_timeout_expires_without_a_delay_while_a_statement_waits_for_a_lock()
 fn worker_with_heartbeat() -> Box<dyn Driven> {
     let mut has_settings = false;
     let mut job_start = None;
-    Scripted::start(move |program, event| match event {
+    EventLoop::start(move |program, event| match event {
         Event::Start => program.connect(),
         Event::Connected => {
             program.set_timeout("pool", Duration::from_millis(5_500));
@@ -321,7 +321,7 @@ fn a_rounded_lease_and_a_heartbeat_do_not_turn_idle_timers_into_timeouts() {
         max_delay_ms: 35_000,
         ..Bounds::default()
     };
-    let exploration = search(&[Program::in_memory(worker_with_heartbeat)], bounds);
+    let exploration = search(&[in_memory(worker_with_heartbeat)], bounds);
     assert_eq!(exploration.verdict, Verdict::Holds);
     assert_eq!(exploration.counts.program_runs, 28);
 }
@@ -331,7 +331,7 @@ fn a_silent_timeout_before_a_fatal_one_changes_a_value_of_a_program_that_measure
     let start = || {
         let mut has_timed_out = false;
         let mut has_reply = false;
-        Scripted::start(move |program, event| match event {
+        EventLoop::start(move |program, event| match event {
             Event::Start => program.connect(),
             Event::Connected => program.send("count", "SELECT count(*) FROM log"),
             Event::Reply("count") => {
@@ -358,7 +358,7 @@ fn a_silent_timeout_before_a_fatal_one_changes_a_value_of_a_program_that_measure
 fn a_deadline_after_a_silent_timeout_counts_from_the_start_of_the_wait() {
     let start = || {
         let mut has_timed_out = false;
-        Scripted::start(move |program, event| match event {
+        EventLoop::start(move |program, event| match event {
             Event::Start => program.connect(),
             Event::Connected => {
                 program.set_timeout("timeout", seconds(10));

@@ -28,6 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("supervisor", ""),
     ("program", "model oracle scenarios supervisor"),
+    ("scripted", "model program"),
     ("mysql-packets", "model"),
     (
         "wire",

@@ -16,10 +16,14 @@ mod timers;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use rowlock_model::client_action::Disruption;
+
 pub use self::timers::{
     Pace, Sleep, SleepEnd, SleepLimit, coarse_duration, horizon, longest_duration, sleep,
 };
-use crate::{Activity, Call, CallResponse, ConnectionId, Instance, ProgramError, ServerState};
+use crate::{
+    Activity, Admission, Call, CallResponse, ConnectionId, Instance, ProgramError, ServerState,
+};
 
 /// How long a program that has contacted an external service must be idle before Rowlock assumes
 /// that it is not waiting for a response from that service.
@@ -69,9 +73,10 @@ pub struct Clock {
 }
 
 /// A running program, as the driver sees it. [`Instance`] implements this trait for a process, and
-/// tests implement it for a scripted program.
+/// the crate `rowlock-scripted` for a program that runs [in memory](crate::InMemory).
 pub trait Driven: Debug + Send {
-    /// Gives the idle program an input. Does not wait for its reaction.
+    /// Gives the idle program an input, and [charges](rowlock_model::work::charge) one step for it.
+    /// Does not wait for its reaction.
     fn give(&mut self, input: Input<'_>);
 
     /// Returns what the program has done since the last call. Does not wait.
@@ -98,11 +103,43 @@ pub trait Driven: Debug + Send {
     /// Returns whether the program has read its virtual monotonic clock since the last call.
     fn take_monotonic_clock_read(&mut self) -> bool;
 
+    /// Sets the program's virtual wall clock, in microseconds since 1970.
+    fn set_wall_clock(&mut self, micros: i64);
+
+    /// Returns whether the program has read its virtual wall clock since the last call.
+    fn take_wall_clock_read(&mut self) -> bool;
+
+    /// Sends the idle program `SIGTERM`, or changes the answer to its new connections. The caller
+    /// must close the existing connections if the disruption ends them.
+    fn disrupt(&mut self, disruption: Disruption);
+
+    /// Decides how the caller must answer a connection that the program has just opened.
+    fn admit(&mut self) -> Admission;
+
+    /// Returns whether an outage keeps the program from using its database.
+    fn is_in_outage(&self) -> bool;
+
+    /// Returns how many attempts of the program to connect have failed because of outages.
+    fn refusals(&self) -> u64;
+
+    /// Returns whether the standard input of the program [is a pipe](crate::Program::with_stdin).
+    fn has_stdin(&self) -> bool;
+
+    /// Writes a short line to the standard input of the program, if that is a pipe.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system is out of resources.
+    fn write_line(&mut self, line: &str) -> Result<(), ProgramError>;
+
+    /// Returns whether the program has yet to read a line that was [written](Self::write_line) to it.
+    fn has_unread_line(&self) -> bool;
+
     /// Returns the progress of an HTTP server through its requests, or `None` for any other program.
     fn server_state(&self) -> Option<ServerState>;
 
     /// Returns the process of the program, or `None` if it runs in memory. Only a process has output,
-    /// call stacks, a wall clock, the idle signal, and access to files and services.
+    /// call stacks, the idle signal, and access to files and services.
     fn instance(&self) -> Option<&Instance>;
 
     /// Like [`instance`](Self::instance), but the result is mutable.

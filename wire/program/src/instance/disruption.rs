@@ -30,20 +30,70 @@ enum Stage {
 
 /// The state of the database from the point of view of one program.
 #[derive(Debug, Default)]
-pub(super) struct Availability {
+pub struct Availability {
     stage: Stage,
     /// The number of connections that were [rejected](Admission::Reject).
     rejections: u64,
     /// The number of those since a timer of the program last expired.
-    pub(super) recent_rejections: u32,
+    recent_rejections: u32,
 }
 
 impl Availability {
-    pub(super) fn new(is_down: bool) -> Availability {
+    /// Returns the state for a new program, which starts during an outage if the server `is_down`.
+    pub fn new(is_down: bool) -> Availability {
         Availability {
             stage: if is_down { Stage::Down } else { Stage::Ready },
             ..Availability::default()
         }
+    }
+
+    /// Moves to the stage of an outage that `disruption` begins. `SIGTERM` changes nothing.
+    pub fn apply(&mut self, disruption: Disruption) {
+        self.stage = match disruption {
+            Disruption::Terminate => self.stage,
+            Disruption::ServerStops | Disruption::ServerFails | Disruption::StartWithoutServer => {
+                Stage::Down
+            }
+            Disruption::ServerStarts => Stage::Starting,
+            Disruption::ServerIsReady => Stage::Ready,
+        };
+    }
+
+    /// Records that a timer of the program expires, after which connections may be rejected again.
+    pub fn note_timer(&mut self) {
+        self.recent_rejections = 0;
+    }
+
+    /// Decides how the backend must answer a connection that the program has just opened.
+    pub fn admit(&mut self) -> Admission {
+        match self.stage {
+            Stage::Ready => Admission::Accept,
+            Stage::Starting if self.recent_rejections < REFUSALS_PER_TIMER => {
+                self.rejections += 1;
+                self.recent_rejections += 1;
+                Admission::Reject(DbError::postgres(
+                    "57P03",
+                    "the database system is starting up",
+                ))
+            }
+            Stage::Starting | Stage::Down => Admission::Postpone,
+        }
+    }
+
+    /// Returns whether nothing listens at the server's address, so that the operating system refuses
+    /// up to [`REFUSALS_PER_TIMER`] connections in a row.
+    pub fn is_down(&self) -> bool {
+        self.stage == Stage::Down
+    }
+
+    /// Returns whether an outage keeps the program from using its database.
+    pub fn is_in_outage(&self) -> bool {
+        self.stage != Stage::Ready
+    }
+
+    /// Returns the number of connections that were [rejected](Admission::Reject).
+    pub fn rejections(&self) -> u64 {
+        self.rejections
     }
 }
 
@@ -77,37 +127,21 @@ impl Instance {
         let Some(supervisor) = self.process.supervisor() else {
             return;
         };
-        self.availability.stage = match disruption {
-            Disruption::Terminate => return supervisor.terminate(),
-            Disruption::ServerStops | Disruption::ServerFails | Disruption::StartWithoutServer => {
-                Stage::Down
-            }
-            Disruption::ServerStarts => Stage::Starting,
-            Disruption::ServerIsReady => Stage::Ready,
-        };
-        supervisor.set_server_down(self.availability.stage == Stage::Down);
+        if disruption == Disruption::Terminate {
+            return supervisor.terminate();
+        }
+        self.availability.apply(disruption);
+        supervisor.set_server_down(self.availability.is_down());
     }
 
     /// Decides how the caller must answer a connection that the program has just opened.
     pub fn admit(&mut self) -> Admission {
-        let availability = &mut self.availability;
-        match availability.stage {
-            Stage::Ready => Admission::Accept,
-            Stage::Starting if availability.recent_rejections < REFUSALS_PER_TIMER => {
-                availability.rejections += 1;
-                availability.recent_rejections += 1;
-                Admission::Reject(DbError::postgres(
-                    "57P03",
-                    "the database system is starting up",
-                ))
-            }
-            Stage::Starting | Stage::Down => Admission::Postpone,
-        }
+        self.availability.admit()
     }
 
     /// Returns whether an outage keeps the program from using its database.
     pub fn is_in_outage(&self) -> bool {
-        self.availability.stage != Stage::Ready
+        self.availability.is_in_outage()
     }
 
     /// Returns how many attempts of the program to connect have failed because of outages.

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use rowlock_model::client_action::Disruption;
+
 use super::Instance;
 use crate::driver::{Clock, Driven, Input, Reaction};
-use crate::{ProgramError, ServerState, Supervisor};
+use crate::{Admission, ProgramError, ServerState, Supervisor};
 
 /// The shortest and the longest pause between two checks for idleness.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
@@ -139,6 +141,45 @@ impl Driven for Instance {
     fn take_monotonic_clock_read(&mut self) -> bool {
         self.supervisor()
             .is_some_and(Supervisor::take_monotonic_clock_read)
+    }
+
+    fn set_wall_clock(&mut self, micros: i64) {
+        if let Some(supervisor) = self.supervisor() {
+            supervisor.set_wall_clock(micros);
+        }
+    }
+
+    fn take_wall_clock_read(&mut self) -> bool {
+        self.supervisor()
+            .is_some_and(Supervisor::take_wall_clock_read)
+    }
+
+    fn disrupt(&mut self, disruption: Disruption) {
+        Instance::disrupt(self, disruption);
+    }
+
+    fn admit(&mut self) -> Admission {
+        Instance::admit(self)
+    }
+
+    fn is_in_outage(&self) -> bool {
+        Instance::is_in_outage(self)
+    }
+
+    fn refusals(&self) -> u64 {
+        Instance::refusals(self)
+    }
+
+    fn has_stdin(&self) -> bool {
+        Instance::has_stdin(self)
+    }
+
+    fn write_line(&mut self, line: &str) -> Result<(), ProgramError> {
+        Instance::write_line(self, line)
+    }
+
+    fn has_unread_line(&self) -> bool {
+        Instance::has_unread_line(self)
     }
 
     fn server_state(&self) -> Option<ServerState> {

@@ -15,6 +15,7 @@ use super::Instance;
 use crate::driver::Driven;
 use crate::idle::Detector;
 use crate::idle_signal::IdleSignal;
+use crate::process::FORK_STEPS;
 use crate::service::Relay;
 use crate::{Files, Kind, Program, ProgramError, StackLogging, is_confined};
 
@@ -135,9 +136,13 @@ impl Templates {
         if let Some(environment) = environment.filter(|e| e.has_virtual_time)
             && !allows_network
             && may_be_copied(program)
-            && is_confined()?
+            && (program.in_memory.is_some() || is_confined()?)
             && !pool.known.insert(environment)
         {
+            // Such a program starts anew, but must leave a search as many steps as a process does.
+            if let Some(in_memory) = &program.in_memory {
+                return Ok(in_memory.start(program, Some(environment), FORK_STEPS));
+            }
             if let Some(copy) = pool.copy(environment) {
                 return Ok(Box::new(copy));
             }
@@ -178,7 +183,6 @@ fn may_be_copied(program: &Program) -> bool {
     ) && !program.has_services()
         && program.stack_logging == StackLogging::Off
         && program.sqlite.is_none()
-        && program.in_memory.is_none()
 }
 
 impl Pool {

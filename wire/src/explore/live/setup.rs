@@ -71,7 +71,7 @@ fn run_alone(
 ) -> Option<()> {
     let greeting = Greeting::anonymous(server(db));
     let program = program.speaking(protocol_of(greeting.dialect));
-    rowlock_program::is_supervision_available().then_some(())?;
+    program.can_have_virtual_time().then_some(())?;
     let virtuality = Some((VirtualClock::new(db.now_micros(), 0), 0));
     let denials = Denials::default();
     let files = Files::real();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rowlock_model::DbError;
 use rowlock_model::client_action::Disruption;
 use rowlock_program::driver::{Pace, SleepLimit};
-use rowlock_program::{Exit, Instance, closing_error};
+use rowlock_program::{Exit, closing_error};
 
 use super::backlog::Backlog;
 use super::{Behavior, Run};
@@ -16,9 +16,7 @@ impl Run {
     /// Applies a stage of an outage or of a shutdown to the idle program. An outage also closes the
     /// connections that the program is not using, so that the error handler of its pool runs.
     pub(in crate::explore) fn disrupt(&mut self, disruption: Disruption) {
-        if let Some(instance) = self.program.instance_mut() {
-            instance.disrupt(disruption);
-        }
+        self.program.disrupt(disruption);
         for link in self.links.values_mut() {
             link.is_postponed &= disruption != Disruption::ServerIsReady;
             if disruption.ends_connections() {
@@ -34,12 +32,12 @@ impl Run {
     }
 
     pub(in crate::explore) fn is_in_outage(&self) -> bool {
-        self.instance().is_some_and(Instance::is_in_outage)
+        self.program.is_in_outage()
     }
 
     /// Returns how many attempts of the program to connect have failed because of outages.
     pub(in crate::explore) fn refusals(&self) -> u64 {
-        self.instance().map_or(0, Instance::refusals)
+        self.program.refusals()
     }
 
     /// Returns whether `SIGTERM` has ended the program, even if its last request is unanswered.
@@ -50,16 +48,13 @@ impl Run {
     /// Asks a producer, the program that adds jobs to the queue, to add a job. It does so by
     /// writing the job's number to the producer's standard input.
     pub(in crate::explore) fn request_job(&mut self, job: u32) -> Result<(), Stop> {
-        if let Some(instance) = self.program.instance_mut() {
-            instance.write_line(&job.to_string())?;
-        }
-        Ok(())
+        Ok(self.program.write_line(&job.to_string())?)
     }
 
     /// Returns whether a producer, the program that adds jobs to the queue, has yet to read a job
     /// number that was written to its standard input.
     pub(in crate::explore) fn has_unread_job(&self) -> bool {
-        self.instance().is_some_and(Instance::has_unread_line)
+        self.program.has_unread_line()
     }
 
     /// Returns the time at which the first timer of the idle program is due, in microseconds since

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use rowlock_program::Instance;
 use rowlock_program::driver::{
     Pace, RESPONSE_PATIENCE, Sleep, SleepEnd, SleepLimit, coarse_duration, horizon,
     longest_duration,
 };
-use rowlock_program::{Instance, Supervisor};
 
 use super::{Behavior, Run};
 use crate::explore::stop::{ProgramLimits, Stop};
@@ -67,10 +67,6 @@ impl Run {
         Duration::from_micros(micros.max(0).unsigned_abs())
     }
 
-    fn supervisor(&self) -> Option<&Supervisor> {
-        self.instance()?.supervisor()
-    }
-
     /// Returns whether the run can be given an input at `time` without its clocks going backward.
     pub(in crate::explore) fn is_not_after(&self, time: i64) -> bool {
         self.deferred.ahead.is_some() || self.clock.as_ref().is_none_or(|clock| clock.time <= time)
@@ -92,17 +88,12 @@ impl Run {
             return;
         };
         clock.set(time);
-        let shown = clock.shown();
-        if let Some(supervisor) = self.supervisor() {
-            supervisor.set_wall_clock(shown);
-        }
+        self.program.set_wall_clock(clock.shown());
     }
 
     /// Records whether the idle program has read its wall clock.
     pub(super) fn note_clock_reading(&mut self) {
-        let has_read = self
-            .supervisor()
-            .is_some_and(Supervisor::take_wall_clock_read);
+        let has_read = self.program.take_wall_clock_read();
         if let Some(clock) = self.clock.as_mut().filter(|_| has_read) {
             clock.note_reading();
             self.has_read_clock = true;
@@ -116,12 +107,7 @@ impl Run {
     pub(super) fn patience(&self) -> Option<Duration> {
         self.clock.as_ref()?;
         match self.time_to_next_timer() {
-            None if !self.listens
-                && !self.may_be_stalled
-                && !self.instance().is_some_and(Instance::has_stdin) =>
-            {
-                None
-            }
+            None if !self.listens && !self.may_be_stalled && !self.program.has_stdin() => None,
             _ if !self.instance().is_some_and(Instance::has_peers) => Some(Duration::ZERO),
             wait => Some(RESPONSE_PATIENCE.min(wait.unwrap_or(Duration::MAX))),
         }
