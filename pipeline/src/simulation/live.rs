@@ -245,7 +245,8 @@ impl<'a> Runner<'a> {
 /// virtual time, or a requested built-in check needs a run that ends. Returns `None` if they can be
 /// checked.
 pub(super) fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> {
-    if !rowlock_program::is_supervision_available()
+    if options.in_memory.is_none()
+        && !rowlock_program::is_supervision_available()
         && let Some(client) = programs::clients(case, options).next()
     {
         return Some(format!(
@@ -331,12 +332,15 @@ fn command_producer(
     let services = case.setup_services();
     let has_placeholder = line.argv.iter().any(|word| word.contains(JOB_PLACEHOLDER));
     let line = line.clone();
+    let in_memory = options.in_memory.clone();
     let program_for = move |job: u32| {
         let mut line = line.clone();
         for word in &mut line.argv {
             *word = word.replace(JOB_PLACEHOLDER, &job.to_string());
         }
-        let program = Program::from(&Launch::Command(line)).using(&services);
+        let program = Program::from(&Launch::Command(line))
+            .replaced_by(in_memory.clone())
+            .using(&services);
         if has_placeholder {
             program
         } else {

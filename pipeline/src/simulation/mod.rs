@@ -40,6 +40,7 @@ use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict};
 use rowlock_model::work::Budget;
 use rowlock_model::{DbError, Dialect, Guarantee};
+use rowlock_program::InMemory;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Process, Step, StepAction, Test};
 use rowlock_scenarios::{Case, Scenario, Source};
@@ -112,6 +113,9 @@ pub struct ExploreOptions {
     pub budget: Option<Budget>,
     /// The limits on each run of an external program, such as how long it may hang.
     pub programs: ProgramLimits,
+    /// The function that runs the commands of the processes and of the producer in memory. Only
+    /// Rowlock's own tests have one. The setup and a real server still need real commands.
+    pub in_memory: Option<InMemory>,
     /// The process to debug with `ROWLOCK_DEBUG`, if any. The search saves that process's requests
     /// and replies in each counterexample.
     pub debugging: Option<debugging::Debugging>,

@@ -15,7 +15,7 @@ use rowlock_reports::shorten::one_line;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::live::add_first_job;
+use rowlock_wire::explore::live::{add_first_job, start_micros};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
@@ -167,6 +167,10 @@ pub(crate) fn load(
     if is_imported || !case.setup_steps.is_empty() {
         start = start.after_setup(readings);
     }
+    if options.in_memory.is_some() {
+        // Such programs never see the real clock, so a test need not depend on the time of day.
+        start = start.after(start_micros());
+    }
     let Some(server) = db.protocol() else {
         let message = "external programs need PostgreSQL or MySQL".to_owned();
         let outcome = CaseOutcome::Unsupported(Diagnostic::file(path, message));
@@ -174,7 +178,9 @@ pub(crate) fn load(
     };
     server.start_clock(start.micros());
     if let Some(SetupStep::Producer { launch, has_stdin }) = case.setup_steps.last() {
-        let mut program = Program::from(launch).using(&case.setup_services());
+        let mut program = Program::from(launch)
+            .replaced_by(options.in_memory.clone())
+            .using(&case.setup_services());
         if *has_stdin {
             program = program.with_stdin();
         }
@@ -207,6 +213,7 @@ pub(super) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<It
                 position,
                 count: group.len(),
                 program: Program::from(&external.launch)
+                    .replaced_by(options.in_memory.clone())
                     .serving(&external.requests)
                     .using(&external.services),
                 may_fail: external.may_fail,
