@@ -1,0 +1,237 @@
+//! Describes the check of a queue, runs it through the pipeline, and tests its report.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rowlock_model::fault::FaultKind;
+use rowlock_model::work;
+use rowlock_pipeline::report::detail::{self, Drawing};
+use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions};
+use rowlock_pipeline::run::{CheckOptions, RealServer, Scenario, Source, check};
+use rowlock_program::driver::Driven;
+use rowlock_program::{InMemory, Startup};
+use rowlock_scripted::postgres::Error;
+use rowlock_scripted::{Process, Scripted};
+use toml::{Table, Value, toml};
+
+/// The seed that the command uses by default.
+const SEED: u64 = 1;
+
+/// The width of a report in columns, at which no row of its table is wrapped.
+const WIDTH: usize = 160;
+
+/// The result of a program, or of one of its steps. A program that fails exits with the status 1.
+pub(crate) type Outcome<T = ()> = Result<T, Error>;
+
+type Start = dyn Fn(Startup) -> Box<dyn Driven> + Send + Sync;
+
+/// The check of a job queue. By default, it has the contract for `job {n} handled`, all kinds of faults,
+/// and the default budget.
+#[must_use = "nothing is checked until `run` is called"]
+pub(crate) struct Check {
+    /// The keys of the scenario file.
+    scenario: Table,
+    /// The programs, by the first word of the commands that they replace.
+    programs: BTreeMap<&'static str, Arc<Start>>,
+    options: CheckOptions,
+}
+
+impl Check {
+    /// Returns the check of a database with this `setup`, to which the script `enqueue` adds job `{n}`.
+    pub(crate) fn new(setup: &str, enqueue: &str) -> Check {
+        let mut options = CheckOptions {
+            real_server: RealServer::Never,
+            ..CheckOptions::default()
+        };
+        options.explore.allow_programs = true;
+        options.explore.program_seed = SEED;
+        Check {
+            scenario: toml! {
+                title = "workers in memory"
+                databases = ["postgres"]
+                setup = setup
+                enqueue = enqueue
+                handled = "job {n} handled"
+            },
+            programs: BTreeMap::new(),
+            options,
+        }
+    }
+
+    /// Adds two instances of the program `main`, which are called `worker-1` and `worker-2`.
+    pub(crate) fn workers<F>(self, main: impl Fn(Process) -> F + Send + Sync + 'static) -> Check
+    where
+        F: Future<Output = Outcome> + Send + 'static,
+    {
+        self.process("worker", 2, main)
+    }
+
+    /// Adds `count` instances of the program `main`.
+    pub(crate) fn process<F>(
+        mut self,
+        name: &'static str,
+        count: u8,
+        main: impl Fn(Process) -> F + Send + Sync + 'static,
+    ) -> Check
+    where
+        F: Future<Output = Outcome> + Send + 'static,
+    {
+        let start = move |startup| Scripted::start(startup, &main);
+        self.programs.insert(name, Arc::new(start));
+        let process = toml! {
+            name = name
+            count = count
+            command = [name]
+        };
+        self.push("process", process)
+    }
+
+    /// Adds the property `name`, which requires that `sql` never returns a row.
+    pub(crate) fn never(self, name: &str, sql: &str) -> Check {
+        let property = toml! {
+            name = name
+            sql = sql
+        };
+        self.push("never", property)
+    }
+
+    /// Injects only these faults, which are listed as in `--faults`.
+    pub(crate) fn faults(self, list: &str) -> Check {
+        self.bound("faults", list)
+    }
+
+    /// Runs only the series that aims one kind of fault at each point, which gets the whole budget. That
+    /// skips the search, the races and the backlogs. Timers may still fire late, as in a default check.
+    pub(crate) fn sweep(mut self, kind: FaultKind) -> Check {
+        // The first series has no fault, and the one for delays is next.
+        if kind == FaultKind::Delay {
+            self.options.explore.series = Some(2);
+            self.faults("delay")
+        } else {
+            self.options.explore.series = Some(3);
+            self.faults(&format!("delay,{kind}"))
+        }
+    }
+
+    /// Sets the budget, in steps.
+    pub(crate) fn budget(mut self, steps: u32) -> Check {
+        self.scenario.insert("budget".into(), steps.into());
+        self
+    }
+
+    fn bound(mut self, key: &str, value: &str) -> Check {
+        let bounds = self.scenario.entry("bounds").or_insert(Table::new().into());
+        let bounds = bounds.as_table_mut().unwrap();
+        bounds.insert(key.into(), value.into());
+        self
+    }
+
+    fn push(mut self, key: &str, table: Table) -> Check {
+        let list = self.scenario.entry(key).or_insert(Value::Array(Vec::new()));
+        list.as_array_mut().unwrap().push(table.into());
+        self
+    }
+
+    /// Runs the check. Prints its report and its steps, which the test runner shows if the test fails, or
+    /// with `--show-output`.
+    pub(crate) fn run(mut self) -> Report {
+        let source = Source::new("workers.toml", self.scenario.to_string());
+        let scenario = Scenario::parse(source).unwrap();
+        let programs = self.programs;
+        let start = move |startup: Startup| programs[&*startup.argv[0]](startup);
+        self.options.explore.in_memory = Some(InMemory::new(start));
+        let spent_before = work::spent();
+        let report = check(&scenario, &scenario.cases[0], &self.options);
+        let text = render(&report);
+        println!("{text}{} steps", work::spent() - spent_before);
+        Report { text }
+    }
+}
+
+fn render(report: &CaseReport) -> String {
+    let options = RenderOptions {
+        width: WIDTH,
+        palette: Palette::plain(),
+        verbose: false,
+    };
+    let mut text = detail::case(report, 0, Drawing::Counterexample, &options);
+    for problem in &report.problems {
+        text += &problem.diagnostic.render(false, WIDTH);
+        text += "\n";
+    }
+    text
+}
+
+/// The report of a check, as the terminal shows it.
+#[must_use = "a test must assert something about the report"]
+pub(crate) struct Report {
+    text: String,
+}
+
+impl Report {
+    /// Asserts that the check has passed with this [table](Self::table).
+    #[track_caller]
+    pub(crate) fn assert_passes(&self, table: &str) -> &Report {
+        self.assert_result("PASS", table)
+    }
+
+    /// Asserts that the check has found a violation, and has this [table](Self::table).
+    #[track_caller]
+    pub(crate) fn assert_fails(&self, table: &str) -> &Report {
+        self.assert_result("FAIL", table)
+    }
+
+    #[track_caller]
+    fn assert_result(&self, status: &str, table: &str) -> &Report {
+        let found = self.text.split_whitespace().next().unwrap_or_default();
+        assert_eq!((found, &*self.table()), (status, table));
+        self
+    }
+
+    /// Returns the rows of the table, as in `none: once; delay, crash: twice`. Neighboring rows with the
+    /// same result are joined. The length of the delay that repeats a job is left out.
+    fn table(&self) -> String {
+        let mut rows: Vec<(String, &str)> = Vec::new();
+        for (fault, result) in self.text.lines().filter_map(row) {
+            match rows.last_mut() {
+                Some((faults, last)) if *last == result => *faults += &format!(", {fault}"),
+                _ => rows.push((fault.to_owned(), result)),
+            }
+        }
+        let rows = rows
+            .iter()
+            .map(|(faults, result)| format!("{faults}: {result}"));
+        Vec::from_iter(rows).join("; ")
+    }
+
+    /// Asserts that the report contains `text`, which may be wrapped there.
+    #[track_caller]
+    pub(crate) fn assert_says(&self, text: &str) -> &Report {
+        assert!(self.says(text), "the report lacks: {text}");
+        self
+    }
+
+    /// Asserts that the report does not contain `text`.
+    #[track_caller]
+    pub(crate) fn assert_omits(&self, text: &str) -> &Report {
+        assert!(!self.says(text), "the report has: {text}");
+        self
+    }
+
+    fn says(&self, text: &str) -> bool {
+        let words = Vec::from_iter(self.text.split_whitespace());
+        words.join(" ").contains(text)
+    }
+}
+
+/// Returns the fault and the result in a line of a report, if that line is a row of its table.
+fn row(line: &str) -> Option<(&str, &str)> {
+    let mut cells = line
+        .split("  ")
+        .map(str::trim)
+        .filter(|cell| !cell.is_empty());
+    let fault = cells.next()?;
+    let is_row = fault == "none" || FaultKind::ALL.iter().any(|kind| kind.name() == fault);
+    let result = cells.next().filter(|_| is_row)?;
+    Some((fault, result.split(" after a delay of").next()?))
+}

@@ -1,0 +1,8 @@
+//! Checks workers that run in memory, as `rowlock check` checks workers that are processes.
+//!
+//! These tests cover the episodes: whether each bug is found in the right row of the table, and whether
+//! each correct worker passes. They need no supervisor, interpreter or database server.
+//! CONTRIBUTING.md explains how to add one.
+
+mod check;
+mod family;
