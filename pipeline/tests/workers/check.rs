@@ -6,8 +6,8 @@ use std::sync::Arc;
 use rowlock_model::fault::FaultKind;
 use rowlock_model::work;
 use rowlock_pipeline::report::detail::{self, Drawing};
-use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions};
-use rowlock_pipeline::run::{CheckOptions, RealServer, Scenario, Source, check};
+use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
+use rowlock_pipeline::run::{CheckOptions, Origin, RealServer, Scenario, Source, TryFixes, check};
 use rowlock_program::driver::Driven;
 use rowlock_program::{InMemory, Startup};
 use rowlock_scripted::postgres::Error;
@@ -41,6 +41,7 @@ impl Check {
     pub(crate) fn new(setup: &str, enqueue: &str) -> Check {
         let mut options = CheckOptions {
             real_server: RealServer::Never,
+            origin: Origin::CommandLine,
             ..CheckOptions::default()
         };
         options.explore.allow_programs = true;
@@ -86,6 +87,57 @@ impl Check {
         self.push("process", process)
     }
 
+    /// Adds the jobs with the program `main` instead of a script. It gets the number of each job in
+    /// place of `{n}` in its `arguments`, or else on its standard input.
+    pub(crate) fn producer<F>(
+        mut self,
+        arguments: &[&str],
+        main: impl Fn(Process) -> F + Send + Sync + 'static,
+    ) -> Check
+    where
+        F: Future<Output = Outcome> + Send + 'static,
+    {
+        let start = move |startup| Scripted::start(startup, &main);
+        self.programs.insert("producer", Arc::new(start));
+        self.without("enqueue")
+            .with("enqueue_command", [&["producer"], arguments].concat())
+    }
+
+    /// Sets a top-level key of the scenario file.
+    pub(crate) fn with(mut self, key: &str, value: impl Into<Value>) -> Check {
+        self.scenario.insert(key.into(), value.into());
+        self
+    }
+
+    /// Removes a top-level key of the scenario file, such as `handled`.
+    pub(crate) fn without(mut self, key: &str) -> Check {
+        self.scenario.remove(key);
+        self
+    }
+
+    /// Replaces the contract by the property `at most once`, for each event with this pattern.
+    pub(crate) fn at_most_once(self, pattern: &str) -> Check {
+        let mut property = toml! {
+            name = "at most once"
+            report = pattern
+            at_most = 1
+        };
+        if !pattern.contains("{n}") {
+            property.insert("per".into(), "report.line".into());
+        }
+        self.without("handled").push("never", property)
+    }
+
+    /// Replaces the contract by the property `at least once`, for the event of each job.
+    pub(crate) fn at_least_once(self) -> Check {
+        let property = toml! {
+            name = "at least once"
+            report = "job {n} handled"
+            at_least = 1
+        };
+        self.without("handled").push("at_end", property)
+    }
+
     /// Adds the property `name`, which requires that `sql` never returns a row.
     pub(crate) fn never(self, name: &str, sql: &str) -> Check {
         let property = toml! {
@@ -113,9 +165,26 @@ impl Check {
         }
     }
 
+    /// Runs only the series without a fault, which includes the races and the backlogs. Timers may fire
+    /// late, as in a default check.
+    pub(crate) fn first_series(mut self) -> Check {
+        self.options.explore.series = Some(1);
+        self.faults("delay")
+    }
+
     /// Sets the budget, in steps.
-    pub(crate) fn budget(mut self, steps: u32) -> Check {
-        self.scenario.insert("budget".into(), steps.into());
+    pub(crate) fn budget(self, steps: u32) -> Check {
+        self.with("budget", steps)
+    }
+
+    /// Limits the length of pauses and the lateness of timers to a duration such as `1min`.
+    pub(crate) fn max_delay(self, duration: &str) -> Check {
+        self.bound("max_delay", duration)
+    }
+
+    /// Lets the report of a violation give advice, and a fix if one is found.
+    pub(crate) fn with_fixes(mut self) -> Check {
+        self.options.fixes = TryFixes::Auto;
         self
     }
 
@@ -143,8 +212,13 @@ impl Check {
         let spent_before = work::spent();
         let report = check(&scenario, &scenario.cases[0], &self.options);
         let text = render(&report);
-        println!("{text}{} steps", work::spent() - spent_before);
-        Report { text }
+        let steps = work::spent() - spent_before;
+        println!("{text}{steps} steps");
+        Report {
+            status: report.status(),
+            text,
+            steps,
+        }
     }
 }
 
@@ -165,26 +239,60 @@ fn render(report: &CaseReport) -> String {
 /// The report of a check, as the terminal shows it.
 #[must_use = "a test must assert something about the report"]
 pub(crate) struct Report {
+    status: Status,
     text: String,
+    steps: u64,
 }
 
 impl Report {
     /// Asserts that the check has passed with this [table](Self::table).
     #[track_caller]
     pub(crate) fn assert_passes(&self, table: &str) -> &Report {
-        self.assert_result("PASS", table)
+        self.assert_result(Status::Pass, table)
     }
 
     /// Asserts that the check has found a violation, and has this [table](Self::table).
     #[track_caller]
     pub(crate) fn assert_fails(&self, table: &str) -> &Report {
-        self.assert_result("FAIL", table)
+        self.assert_result(Status::Fail, table)
+    }
+
+    /// Asserts that a check without the contract, whose report has no table, has violated `property`.
+    #[track_caller]
+    pub(crate) fn assert_violates(&self, property: &str) -> &Report {
+        self.assert_fails("")
+            .assert_says(&format!("violated: {property}"))
+    }
+
+    /// Asserts that the check has neither passed nor failed, and gives this reason.
+    #[track_caller]
+    pub(crate) fn assert_inconclusive(&self, reason: &str) -> &Report {
+        assert_eq!(self.status, Status::Inconclusive);
+        self.assert_says(reason)
+    }
+
+    /// Asserts that the check has ended without a result, because of an error in its input.
+    #[track_caller]
+    pub(crate) fn assert_invalid(&self, message: &str) -> &Report {
+        assert_eq!(self.status, Status::Error);
+        self.assert_says(message)
+    }
+
+    /// Asserts that the check has needed at most this many steps. Many rules of the episodes only save
+    /// steps, which a default check would take from its other rows.
+    #[track_caller]
+    pub(crate) fn assert_steps_at_most(&self, limit: u64) -> &Report {
+        assert!(self.steps <= limit, "the check took {} steps", self.steps);
+        self
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
     }
 
     #[track_caller]
-    fn assert_result(&self, status: &str, table: &str) -> &Report {
-        let found = self.text.split_whitespace().next().unwrap_or_default();
-        assert_eq!((found, &*self.table()), (status, table));
+    fn assert_result(&self, status: Status, table: &str) -> &Report {
+        assert_eq!((self.status, &*self.table()), (status, table));
         self
     }
 
@@ -218,7 +326,7 @@ impl Report {
         self
     }
 
-    fn says(&self, text: &str) -> bool {
+    pub(crate) fn says(&self, text: &str) -> bool {
         let words = Vec::from_iter(self.text.split_whitespace());
         words.join(" ").contains(text)
     }

@@ -4,5 +4,14 @@
 //! each correct worker passes. They need no supervisor, interpreter or database server.
 //! CONTRIBUTING.md explains how to add one.
 
+mod backlogs;
 mod check;
+mod evidence;
 mod family;
+mod poller;
+mod producers;
+mod races;
+mod recovery;
+mod shutdowns;
+mod sweeps;
+mod timers;
