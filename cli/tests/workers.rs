@@ -1,4 +1,6 @@
-//! Tests the live mode, which checks workers that never exit.
+//! Tests the live mode, which checks workers that never exit, with real processes.
+//!
+//! `pipeline/tests/workers` tests the decisions of the episodes, with workers in memory.
 
 use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
 
@@ -37,36 +39,6 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
     ];
     assert_reports(&found, 1, &expected);
     assert!(found.1.lines().count() <= 40, "{}", found.1);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_lost_job_is_shown_until_it_is_given_up() {
-    let worker = shell_command(
-        "UPDATE counter SET due = now() WHERE due IS NULL RETURNING n; poll 3000; \
-         DELETE FROM counter WHERE n = :last; again",
-    );
-    let expected = [
-        "`job 1 handled` was never reported",
-        "(add job 1)",
-        "UPDATE counter SET due",
-        "DELETE FROM counter WHERE n = 1",
-    ];
-    assert_reports(&check(&["--budget=3000"], &worker), 1, &expected);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_finding_shows_the_history_of_its_job_and_of_no_other() {
-    // Job 3 is reported but never deleted, so it is handled again when its lease has expired.
-    let worker = leasing_worker("10 minutes").replace("n = :last", "n = :last AND n <> 3");
-    let options = ["--at-most-once=job {n} handled", "--max-delay=1min"];
-    let found = check(&options, &worker);
-    let expected = ["`job 3 handled` was reported twice", "(add job 3)"];
-    assert_reports(&found, 1, &expected);
-    for other in ["job 1", "job 2", "job 4", "clock advance"] {
-        assert!(!found.1.contains(other), "{}", found.1);
-    }
 }
 
 #[test]
@@ -126,18 +98,6 @@ fn advice_names_no_statement_of_an_unrelated_connection() {
 }
 
 #[test]
-#[ignore = "long"]
-fn a_lease_of_hours_is_not_a_lost_job() {
-    let (code, text) = check(
-        &["--faults=delay,crash", "--budget=4000"],
-        &leasing_worker("8 hours"),
-    );
-    let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
-    let expected = ["no violation in ", "no preemptions between table locks"];
-    assert_reports(&checked, 0, &expected);
-}
-
-#[test]
 fn the_writes_of_workers_are_noticed_behind_a_pooler() {
     let options = ["--pooler=2", "--budget=3000", "--faults=none"];
     let checked = check(&options, &leasing_worker("1 hour"));
@@ -169,13 +129,6 @@ fn check_producer(producer: &str, work: &str, options: &[&str]) -> (i32, String)
 
 #[test]
 #[ignore = "long"]
-fn a_job_is_added_again_if_a_pause_has_made_its_sql_fail() {
-    let checked = check_producer(&format!("--enqueue={IMPATIENT_INSERT}"), "", &[]);
-    assert_reports(&checked, 0, &["no violation in "]);
-}
-
-#[test]
-#[ignore = "long"]
 fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
     let directory = directory();
     let script = directory.path().join("producer.sh");
@@ -184,15 +137,6 @@ fn a_job_is_added_again_if_a_pause_has_made_its_command_fail() {
     let producer = format!("--enqueue-command=sh {} {{n}}", script.display());
     let checked = check_producer(&producer, "", &[]);
     assert_reports(&checked, 0, &["no violation in "]);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_job_is_not_added_again_if_the_producer_has_committed_before_it_failed() {
-    let log = "--rows=CREATE TABLE log (n int PRIMARY KEY)";
-    let producer = format!("--enqueue=INSERT INTO log VALUES ({{n}}); COMMIT; {IMPATIENT_INSERT}");
-    let checked = check_producer(&producer, "", &[log]);
-    assert_reports(&checked, 0, &["may or may not have been added"]);
 }
 
 #[test]
@@ -208,22 +152,6 @@ fn a_handler_that_never_runs_does_not_pass() {
     let options = ["--at-most-once=job * handled", "--budget=3000"];
     let checked = run(directory().path(), &options, &idle);
     assert_reports(&checked, 3, &["vacuous: no worker reported an event"]);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_pattern_that_matches_no_event_does_not_pass_beside_another() {
-    let options = [
-        "--at-most-once=job * done",
-        "--budget=3000",
-        "--faults=none",
-    ];
-    let checked = check(&options, &leasing_worker("1 minute"));
-    assert_reports(
-        &checked,
-        3,
-        &["no worker reported an event for `job * done"],
-    );
 }
 
 #[test]
@@ -289,42 +217,6 @@ fn a_finding_does_not_depend_on_the_number_of_threads() {
 
 #[test]
 #[ignore = "long"]
-fn a_job_that_is_never_acknowledged_runs_again_without_a_fault() {
-    let worker = leasing_worker("24 hours").replace("DELETE FROM counter WHERE n = :last; ", "");
-    let found = check(&["--at-most-once=job * handled", "--budget=3000"], &worker);
-    assert_reports(&found, 1, &["happened twice", "this run has no fault"]);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_pass_says_which_deadlines_were_not_reached() {
-    let worker = leasing_worker("1 minute");
-    let checked = check(&["--budget=3000", "--count=1"], &worker);
-    assert_reports(&checked, 0, &["deadlines more than 24 h after"]);
-    let hurried = check(&["--budget=3000", "--count=1", "--max-delay=1s"], &worker);
-    assert_reports(&hurried, 0, &["lets more time pass", "--max-delay"]);
-}
-
-#[test]
-#[ignore = "long"]
-fn an_event_at_the_start_of_a_worker_is_not_work() {
-    let idle = shell_command("report ready; SELECT n FROM counter WHERE n < 0; poll 3000");
-    let never = "--never=SELECT 1 FROM counter WHERE n < 0";
-    let options = [JOBS[1], never, "--budget=3000", "--count=1"];
-    let checked = run(directory().path(), &options, &idle);
-    assert_reports(&checked, 3, &["nothing shows that a job was handled"]);
-}
-
-#[test]
-#[ignore = "long"]
-fn a_worker_starts_again_while_another_is_active() {
-    let worker = leasing_worker("1 minute").replace("poll 30", "exit-unless-row");
-    let checked = check(&["--faults=delay,crash"], &worker);
-    assert_reports(&checked, 0, &["no violation in "]);
-}
-
-#[test]
-#[ignore = "long"]
 fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
     // This file has the real ID of the process, which differs each time.
     let varying = "sleep 1; SELECT 1 AS t$(cut -d' ' -f1 /proc/self/stat); UPDATE";
@@ -376,25 +268,6 @@ fn a_lease_repeats_a_job_only_after_a_fault() {
         0,
         &expected,
     );
-}
-
-#[test]
-#[ignore = "long"]
-fn a_job_that_a_crash_loses_does_not_stop_the_other_rows() {
-    let checked = check_contract(&["--faults=delay,crash,kill"], &leasing_worker("100 years"));
-    let expected = [
-        "delay once",
-        "crash NEVER",
-        "kill once",
-        "`--faults delay,kill`",
-    ];
-    assert_reports(&checked, 1, &expected);
-}
-
-#[test]
-fn late_timers_do_not_excuse_a_job_that_is_never_acknowledged() {
-    let worker = leasing_worker("20 minutes").replace("DELETE FROM counter WHERE n = :last; ", "");
-    assert_reports(&check_contract(&[], &worker), 1, &["none TWICE"]);
 }
 
 #[test]

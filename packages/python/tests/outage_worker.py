@@ -12,12 +12,9 @@ import psycopg
 CLAIM = """UPDATE job SET due = now() + interval '1 minute' WHERE id = (
     SELECT id FROM job WHERE due IS NULL OR due < now() LIMIT 1 FOR UPDATE SKIP LOCKED
 ) RETURNING id"""
-IS_REGISTERED = "SELECT 1 FROM node WHERE pid = pg_backend_pid()"
 
 traits = set(sys.argv[1:])
 stop = threading.Event()
-if "locks" in traits:
-    CLAIM = "SELECT id FROM job WHERE pg_try_advisory_lock(id) LIMIT 1 FOR UPDATE"
 
 
 def connect():
@@ -32,35 +29,23 @@ def connect():
 
 
 def work(db):
-    if "standby" in traits:
-        db.execute("SELECT pg_advisory_lock(1)")
     while not stop.is_set():
-        if "unregisters-all" in traits and not db.execute(IS_REGISTERED).fetchone():
+        if not (job := db.execute(CLAIM).fetchone()):
             stop.wait(20)
-        elif not (job := db.execute(CLAIM).fetchone()):
-            stop.wait(20)
-        elif not stop.wait(0 if "computes" in traits else 3):
+        elif not stop.wait(3):
             os.write(3, f"job {job[0]} handled\n".encode())
             db.execute("DELETE FROM job WHERE id = %s", job)
         elif "discards" in traits:
             db.execute("DELETE FROM job WHERE id = %s", job)
-        elif "abandons" not in traits:
+        else:
             db.execute("UPDATE job SET due = NULL WHERE id = %s", job)
 
 
 if "no-handler" not in traits:
-    signal.signal(signal.SIGTERM, lambda *_: "ignores" in traits or stop.set())
+    signal.signal(signal.SIGTERM, lambda *_: stop.set())
 db = connect()
-if "listens-once" in traits:
-    db.execute("LISTEN jobs")
-if "unregisters-all" in traits:
-    db.execute("INSERT INTO node VALUES (pg_backend_pid())")
 while not stop.is_set():
     try:
         work(db)
     except psycopg.OperationalError:
-        if "exits" in traits:
-            raise
         db = connect()
-if "unregisters-all" in traits:
-    db.execute("DELETE FROM node")

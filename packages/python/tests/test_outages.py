@@ -1,4 +1,7 @@
-"""Checks workers under the faults `outage` and `shutdown`."""
+"""Checks real processes under the faults `outage` and `shutdown`.
+
+`pipeline/tests/workers` tests the other reactions to these faults, with workers in memory.
+"""
 
 import subprocess
 import sys
@@ -16,9 +19,9 @@ WORKER = Path(__file__).with_name("outage_worker.py")
 ROWS = "CREATE TABLE job (id int, due timestamptz)"
 
 
-def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS, is_whole=False):
+def sweep(directory, fault, trait, *options, worker=WORKER, is_whole=False):
     """Injects a fault at each point, and returns the exit status and the report on one line."""
-    command = [find_binary(), "run", f"--rows={rows}"]
+    command = [find_binary(), "run", f"--rows={ROWS}"]
     command += ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled"]
     faults = sorted({"delay", fault})
     extent = "--budget=12000" if is_whole else f"--only-series={len(faults) + 1}"
@@ -28,16 +31,11 @@ def sweep(directory, fault, trait, *options, worker=WORKER, rows=ROWS, is_whole=
     return result.returncode, " ".join((result.stdout + result.stderr).split())
 
 
-def long(*values):
-    return pytest.param(*values, marks=pytest.mark.long)
-
-
 @pytest.mark.parametrize(
     ("fault", "trait", "expected"),
     [
         ("outage", "gives-up", "was refused 100 times, and has finished no new job since"),
         ("shutdown", "discards", "shutdown NEVER"),
-        long("shutdown", "locks discards", "shutdown NEVER"),
     ],
 )
 def test_a_violation(tmp_path, fault, trait, expected):
@@ -69,62 +67,9 @@ def test_a_statement_is_one_point_whether_or_not_it_was_just_prepared(tmp_path):
 
 
 @pytest.mark.long
-def test_a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_other(tmp_path):
-    rows = f"{ROWS}; CREATE TABLE node (pid int)"
-    _, report = sweep(tmp_path, "shutdown", "unregisters-all", rows=rows)
-    assert "violated: a worker takes no job" in report
-    assert "was running when another worker shut down" in report
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("fault", ["kill", "drop"])
-def test_a_handler_that_keeps_a_broken_connection_does_not_pass(tmp_path, fault):
-    status, report = sweep(tmp_path, fault, "", worker=WORKER.with_name("reading_worker.py"))
-    assert status == 3, report
-    assert "a job was lost when one worker ran alone" in report
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("trait", "expected"), [("sleeps", "drop NEVER"), ("busy", "a job may be stuck")]
-)
-def test_a_late_heartbeat_does_not_rescue_the_job_of_a_live_worker(tmp_path, trait, expected):
-    rows = "CREATE TABLE job (id int, owner uuid);"
-    rows += "CREATE TABLE node (id uuid PRIMARY KEY, seen timestamptz)"
-    worker = WORKER.with_name("heartbeat_worker.py")
-    _, report = sweep(tmp_path, "drop", trait, worker=worker, rows=rows)
-    assert expected in report
-
-
-@pytest.mark.parametrize(
-    ("fault", "trait", "row"),
-    [
-        ("delay", "hasty", "delay twice"),
-        long("drop", "hasty", "drop twice"),
-        long("delay", "careful", "delay once"),
-        long("drop", "careful", "drop once"),
-    ],
-)
-def test_a_starting_worker_repeats_an_unacknowledged_job(tmp_path, fault, trait, row):
-    status, report = sweep(tmp_path, fault, trait, worker=WORKER.with_name("unlocking_worker.py"))
-    assert status == 0, report
-    assert row in report
-    assert "so far" not in report
-
-
 @pytest.mark.parametrize(
     ("fault", "trait", "note"),
-    [
-        ("outage", "standby", None),
-        long("outage", "exits", None),
-        long("outage", "spins", None),
-        long("outage", "listens-once", "no longer listens on `jobs`"),
-        long("shutdown", "hands-back", None),
-        long("shutdown", "computes", None),
-        long("shutdown", "abandons", "still claimed, which then waited"),
-        long("shutdown", "no-handler", "was ended by SIGTERM at once"),
-        long("shutdown", "ignores", "was still running 30 s after SIGTERM"),
-    ],
+    [("outage", "spins", None), ("shutdown", "no-handler", "was ended by SIGTERM at once")],
 )
 def test_a_pass(tmp_path, fault, trait, note):
     # The workers may never overlap in the few episodes with a shutdown, so those alone are vacuous.
@@ -133,12 +78,12 @@ def test_a_pass(tmp_path, fault, trait, note):
     assert "at 3 of 3 points" in report
     assert "faults at only" not in report
     assert "it is unknown whether" not in report
-    assert ("saw no sleep" in report) == (trait == "computes"), report
-    assert ("your deployment restarts it" in report) == (trait == "exits"), report
+    assert "saw no sleep" not in report
+    assert "your deployment restarts it" not in report
     assert report.count("note: outage_worker-") == bool(note), report
     assert (note or "") in report
     if fault == "shutdown":
-        assert ("shutdown twice" in report) == (trait == "no-handler"), report
+        assert "shutdown twice" in report
 
 
 @pytest.mark.long
