@@ -77,8 +77,8 @@ pub(crate) struct Config {
     pub(crate) has_longest_pauses: bool,
     /// See [`Explorer::of_lasting_workers`](crate::Explorer::of_lasting_workers).
     pub(crate) has_lasting_workers: bool,
-    /// In the live mode, the highest number of a job that a fault may have affected. The jobs up to
-    /// that one may be handled again.
+    /// In the live mode, the highest number of a job that may be handled again. While episodes run, that
+    /// is any job, because their judge decides about a repetition. The replay of a counterexample lowers it.
     pub(crate) excused_jobs: u32,
     /// Whether the bounds allow a fault that can interrupt a process: a crash, a terminated session,
     /// a lost connection or a cancellation.

@@ -1,98 +1,323 @@
-//! Draws the random decisions for an episode: when its jobs arrive, which fault is injected where,
-//! and for how long the workers keep running afterward.
+//! The *plan* of an episode, which says as data what is done to the workers.
+//!
+//! A plan is a list of [rules](Rule), each of which has a [trigger](Trigger) and an [action](Action).
+//! For example, this plan lets a worker crash between its claim and its handler:
+//!
+//! | Trigger | Action |
+//! | --- | --- |
+//! | `AfterPreviousJob(0)` | `AddJob` |
+//! | `At { place: claim, moment: After, passes: 0 }` | `Inject(crash)` |
+//!
+//! Triggers and actions combine freely, within the limits of [`Plan::validate`]. The other fields of a plan say how the steps are
+//! ordered and how time passes between the actions. All times are in microseconds.
 
-use rand_chacha::ChaCha8Rng;
-use rand_core::{Rng, SeedableRng};
+use std::collections::BTreeSet;
+
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
-use rowlock_model::verdict::Bounds;
+use serde::{Deserialize, Serialize};
 
-use super::places::{Place, PlaceKind};
-use crate::search::random::random_below;
+use super::time::YEAR;
 
-pub(super) const MILLISECOND: i64 = 1_000;
-pub(super) const SECOND: i64 = 1_000 * MILLISECOND;
-pub(super) const HOUR: i64 = 3_600 * SECOND;
+/// Everything that is decided in advance about one test of the workers (an episode).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Plan {
+    /// The seed for the random decisions that are made while the episode runs, such as which step
+    /// comes next.
+    pub(crate) seed: u64,
+    pub(crate) order: Order,
+    pub(crate) timers: Timers,
+    pub(crate) settling: Settling,
+    /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
+    /// is not started again after a crash, since it would then repeat its work.
+    pub(crate) runs_once: bool,
+    /// Each rule fires at most once. The rules that add jobs fire in their order, because there is
+    /// only one producer. Other rules that are due at the same time also fire in their order, and before a job.
+    pub(crate) rules: Vec<Rule>,
+}
 
-/// For how long the workers keep running at least after a fault, in simulated microseconds. A worker
-/// that has crashed starts again within this time.
-pub(super) const SHORT_SETTLING: i64 = 2 * SECOND;
+/// How freely the steps of the workers are interleaved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Order {
+    /// No statement is interrupted, and no reply is held back.
+    Orderly,
+    /// A statement may be paused in the middle of its execution, and a reply may be held back so that
+    /// a worker gets other replies or notifications first.
+    Disorderly,
+    /// Like `Disorderly`, but a write is paused whenever another worker can run, and idle workers wake
+    /// up together even if no delay is allowed. The other worker can then take the same job if a claim
+    /// in a single statement lacks its lock.
+    Racing,
+}
 
-/// For how long the workers keep running after the last job if no end condition shows that the job
-/// is done, in simulated microseconds.
-pub(super) const SETTLING: i64 = 90 * SECOND;
+/// When the timers of the workers fire. The module [`pace`](super::pace) explains why they are late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Timers {
+    pub(crate) punctuality: Punctuality,
+    /// By how much a timer that must be on time may still be late.
+    pub(crate) tolerance: i64,
+    /// For how long a timer may be postponed so that it fires together with the timer of another
+    /// worker. Workers that wake at the same time compete for the same job.
+    pub(crate) gathering: i64,
+}
 
-/// For how long the workers keep running after the last job in the episodes that wait for leases to
-/// expire and for long jobs to end, in simulated microseconds.
-pub(super) const LONG_SETTLING: i64 = 2 * HOUR;
+/// How many steps an episode spends on firing timers on time, from the fewest to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Punctuality {
+    /// A timer may always be up to an hour late, whatever the bounds allow.
+    Late,
+    /// Timers are on time during the first steps of a job that no fault has affected.
+    Usual,
+    /// Timers are on time for as long as that is affordable, even if all jobs seem done. In the first
+    /// such episode of a run, this begins when a worker writes or reports an event.
+    Punctual,
+    /// Like `Punctual`, but no timer is late at all while a job is being handled, however many steps
+    /// that takes.
+    Exact,
+}
 
-/// For how long the workers keep running after the last job in one episode of each series, in
-/// simulated microseconds. This lets them pick up any work that earlier jobs and faults have left
-/// unfinished. It is longer than a lease of one day, even if timers fire late.
-pub(super) const FINAL_SETTLING: i64 = 24 * HOUR + LONG_SETTLING;
+/// For how long the workers keep running after the last job, event or fault of an episode, in case
+/// they still have something to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Settling {
+    /// The length of the wait.
+    pub(crate) micros: i64,
+    /// The number of steps of the budget after which a long wait is cut short.
+    pub(crate) steps_max: Option<u64>,
+    /// Whether a long wait is cut short once a job has been repeated after a fault.
+    pub(crate) ends_at_repetition: bool,
+    /// Whether the wait is extended for a worker that has not repeated its `LISTEN`.
+    pub(crate) awaits_listeners: bool,
+}
 
-/// The length of a quick restart of the database, in microseconds. A worker that exits in a long
-/// outage may survive this one, but without one of its tasks.
-pub(super) const BRIEF_OUTAGE: i64 = 5 * SECOND;
+/// An action, and the trigger at which it is performed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Rule {
+    pub(crate) trigger: Trigger,
+    pub(crate) action: Action,
+}
 
-/// The lengths to which an outage, a late start or the age of a backlog is shortened in a counterexample
-/// if possible, in microseconds. A confirmation can wait that long in real time.
-pub(super) const CONFIRMABLE_WAITS: [i64; 3] = [BRIEF_OUTAGE, 40 * SECOND, 115 * SECOND];
+/// The point of an episode at which a rule fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "kebab-case")]
+pub(crate) enum Trigger {
+    /// The episode begins.
+    Now,
+    /// All workers wait for the first time. A fault strikes a random instance of `program`.
+    Idle { program: usize },
+    /// An instance of `program` is about to send a statement, after its instances have sent `passes` others.
+    Statement { program: usize, passes: usize },
+    /// A worker reaches `place`, after the workers have passed it `passes` times. If the plan adds
+    /// jobs, only the steps after the first of them count.
+    At {
+        place: Place,
+        moment: Moment,
+        passes: usize,
+    },
+    /// The producer has added a job, and no worker has reacted to it, even to its notification,
+    /// unless the producer had to wait in between. The first job comes when the workers wait.
+    WithPreviousJob,
+    /// The workers wait, and this much time has passed since the previous job or, if there is none,
+    /// since the episode began.
+    AfterPreviousJob(i64),
+    /// The server has executed a statement of any worker, which has not got the reply. The number says
+    /// how many statements are skipped first. If the workers send too few, the rule fires while they wait.
+    DuringStatement(usize),
+    /// The producer has added all jobs of the plan.
+    JobsAdded,
+    /// A worker reports a job of the episode as handled.
+    JobHandled,
+    /// This much time has passed since the episode began, and its jobs are not all finished.
+    JobWaiting(i64),
+    /// A job counts as lost while the worker `suspect` is [in doubt](super::history::Doubt). The episode
+    /// then goes on, to show whether the action rescues the job.
+    JobLost { suspect: usize },
+    /// The plan's fault is near the end of its [length](Fault::length): the time since it struck is
+    /// `length - min(lead_max, length / 4)`.
+    LateInFault {
+        lead_max: i64,
+        /// The time after the beginning of the episode from which the length is counted until the fault
+        /// has struck. If this is `None`, the length is always counted from the beginning of the episode.
+        onset: Option<i64>,
+    },
+}
 
-/// The [gathering](Plan::gathering) with which workers whose polls have drifted apart claim together
-/// again, in microseconds.
-pub(super) const RACE_GATHERING: i64 = 2 * SECOND;
+/// When a rule fires, relative to the step at its [place](Place).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Moment {
+    /// The worker has sent the statement, and the server has not executed it.
+    Before,
+    /// The server has executed the statement, and the worker has not got the reply.
+    InFlight,
+    After,
+    /// All workers wait for the first time after the step, as when a handler sleeps after its claim.
+    NextWait,
+}
 
-/// The source of all random decisions.
-pub(super) struct Sampler(ChaCha8Rng);
+/// What a rule does. Workers are given by their indexes in the [roster](super::roster::Roster).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Action {
+    /// The producer adds the next job.
+    AddJob,
+    /// A fault strikes the worker that has caused the trigger, or a random one if no worker has.
+    Inject(Fault),
+    /// These workers start. Without such a rule, a worker starts at the beginning of its run.
+    Start(Vec<usize>),
+    /// These workers take no step for the rest of the episode, and their timers do not fire. This is
+    /// no fault of the table, and the user may not have allowed it.
+    Suspend(Vec<usize>),
+    /// These workers crash, and start again unless they are suspended. This is no fault of the table either.
+    Crash(Vec<usize>),
+    /// The clock advances by this much. To any workers that are running, this is like a suspension.
+    Advance(i64),
+    /// The episode and its run end at once, and the unfinished jobs do not count as lost.
+    End,
+}
 
-impl Sampler {
-    pub(super) fn new(seed: u64, stream: u64) -> Sampler {
-        let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        rng.set_stream(stream);
-        Sampler(rng)
-    }
+/// What a worker does at a [`Place`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum PlaceKind {
+    /// A worker reports an event or calls a service.
+    Event,
+    /// A statement changes rows, or commits such changes.
+    Write,
+    /// A statement returns rows.
+    Read,
+    /// Any other statement.
+    Other,
+}
 
-    pub(super) fn below(&mut self, n: usize) -> usize {
-        random_below(&mut self.0, n)
-    }
+/// A point in a worker's code at which a fault can be injected. It is a statement or a reported
+/// event, regardless of the values in it and of the instance that performs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Place {
+    /// The index of the program.
+    pub(crate) program: usize,
+    /// A digest of the program and the text of the statement or event, without variable parts such
+    /// as numbers.
+    pub(crate) site: u64,
+    /// The digest of the statement that the same transaction has executed last, if there is one. It
+    /// distinguishes statements with the same text, such as the `COMMIT` of two different
+    /// transactions. A request that only prepares a statement does not count.
+    pub(crate) previous: Option<u64>,
+    pub(crate) kind: PlaceKind,
+}
 
-    /// Returns true in `cases` out of `all` calls.
-    pub(super) fn chance(&mut self, cases: usize, all: usize) -> bool {
-        self.below(all) < cases
-    }
-
-    pub(super) fn pick<T: Copy>(&mut self, items: &[T]) -> Option<T> {
-        items.get(self.below(items.len())).copied()
-    }
-
-    /// Returns a random duration between roughly `least` and `most`, on a logarithmic scale. For
-    /// example, 1 to 2 seconds is as likely as 2 to 4 seconds.
-    fn log_uniform(&mut self, least: i64, most: i64) -> i64 {
-        let halvings = (most / least).max(1).ilog2() as usize;
-        let upper = most >> self.below(halvings.max(1));
-        upper - self.below(upper as usize / 2) as i64
+impl Place {
+    /// Returns whether the step is an event or a write. A worker that reaches such a step is
+    /// claiming, handling or finishing a job, and not just polling.
+    pub(crate) fn is_work(self) -> bool {
+        matches!(self.kind, PlaceKind::Event | PlaceKind::Write)
     }
 }
 
-/// When a job arrives, counted from the previous one or from the start of the episode.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Arrival {
-    /// Before any worker reacts to the previous job, even to its notification, unless the producer
-    /// has to wait in between.
-    Together,
-    /// After this many microseconds, once the workers are waiting.
-    After(i64),
-    /// During a statement of a worker, after the server has executed it but before the worker gets
-    /// the reply. The number says how many statements are skipped first.
-    AtStatement(usize),
+/// A fault, without the point at which it strikes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct Fault {
+    pub(crate) injection: Injection,
+    /// The greatest length of a delay or an outage. For other faults, it matters only to
+    /// [`Trigger::LateInFault`].
+    pub(crate) length: i64,
+    pub(crate) wakener: Wakener,
 }
 
-/// The kind of step of another worker that can end an injected pause or slow reply early. The
-/// delayed worker then resumes while the other one is in the middle of a job, which is when races
-/// between them are likely.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wakener {
+impl Fault {
+    /// Returns a fault that does not end early.
+    pub(crate) fn new(injection: Injection, length: i64) -> Fault {
+        Fault {
+            injection,
+            length,
+            wakener: Wakener::Nothing,
+        }
+    }
+
+    pub(crate) fn kind(self) -> FaultKind {
+        match self.injection {
+            Injection::Pause | Injection::SlowReply | Injection::SlowStatement => FaultKind::Delay,
+            Injection::Crash => FaultKind::Crash,
+            Injection::Drop(_) => FaultKind::Drop,
+            Injection::Kill(_) => FaultKind::Kill,
+            Injection::Outage(_) => FaultKind::Outage,
+            Injection::Shutdown => FaultKind::Shutdown,
+        }
+    }
+
+    /// Returns whether the fault only makes a worker slow.
+    pub(crate) fn is_delay(self) -> bool {
+        self.kind() == FaultKind::Delay
+    }
+}
+
+/// A way to inject a fault. Some kinds of faults have several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Injection {
+    Crash,
+    /// The worker is stopped for some time. It takes no step, and its timers do not fire.
+    Pause,
+    /// The reply to a statement of the worker is held back for some time. The worker's timers still
+    /// fire. This is possible only while a statement is [in flight](Moment::InFlight).
+    SlowReply,
+    /// A statement of the worker reaches the server only after some time, so that it holds no lock
+    /// meanwhile. The worker's timers and its other connections continue. This is possible only
+    /// [before](Moment::Before) a statement.
+    SlowStatement,
+    /// The connection of a statement breaks. This too is possible only before that statement.
+    Drop(Loss),
+    Kill(Victim),
+    Outage(OutageForm),
+    Shutdown,
+}
+
+/// The session that the server terminates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Victim {
+    /// The session of the statement at which the fault is aimed. At an event, this is like `Random`.
+    Sender,
+    /// Any session on which the worker depends, such as an idle one that holds the lock of its job.
+    Random,
+}
+
+/// The variant of an outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) struct OutageForm {
+    /// Whether all workers are affected, as in a restart. Otherwise only one is, and the others can
+    /// take its locks.
+    pub(crate) is_total: bool,
+    /// Whether the server sends an error before it closes the connections.
+    pub(crate) is_announced: bool,
+}
+
+impl OutageForm {
+    pub(crate) const RESTART: OutageForm = OutageForm::nth(0);
+
+    /// Cycles through the four forms.
+    pub(crate) const fn nth(number: usize) -> OutageForm {
+        OutageForm {
+            is_total: number.is_multiple_of(2),
+            is_announced: matches!(number % 4, 0 | 3),
+        }
+    }
+}
+
+/// The kind of step of another worker that can end an injected delay early. The delayed worker then
+/// resumes while the other one is in the middle of a job, which is when races between them are likely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Wakener {
     Nothing,
     Event,
     Write,
@@ -101,405 +326,242 @@ pub(super) enum Wakener {
     SamePlace,
 }
 
-/// When an outage or a shutdown begins, relative to the step at the place of the fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Moment {
-    /// The worker has sent the statement, and the server has not executed it.
-    Before,
-    /// The server has executed the statement, and the worker has not got the reply.
-    InFlight,
-    After,
-    /// All workers wait for the first time after the step, as when a handler sleeps after its claim.
-    NextWait,
-    /// All workers wait, and no job of the episode has arrived. The place only selects the program.
-    Idle,
-    /// The worker sends one of its first statements. The place only selects the program.
-    Starting,
-}
-
-/// The variant of an outage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OutageForm {
-    /// Whether all workers are affected, as in a restart. Otherwise only one is, and the others can
-    /// take its locks.
-    pub(super) is_total: bool,
-    /// Whether the server sends an error before it closes the connections.
-    pub(super) is_announced: bool,
-}
-
-impl OutageForm {
-    pub(super) const RESTART: OutageForm = OutageForm::nth(0);
-
-    /// Cycles through the four forms.
-    pub(super) const fn nth(number: usize) -> OutageForm {
-        OutageForm {
-            is_total: number.is_multiple_of(2),
-            is_announced: matches!(number % 4, 0 | 3),
-        }
-    }
-}
-
-/// A way to inject a fault. Some kinds of faults have several.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Injection {
-    Crash,
-    /// The worker is stopped for some time. It takes no step, and its timers do not fire.
-    Pause,
-    /// The reply to a statement of the worker is held back for some time. The worker's timers still
-    /// fire.
-    SlowReply,
-    /// A statement of the worker reaches the server only after some time, so that it holds no lock
-    /// meanwhile. The worker's timers and its other connections continue.
-    SlowStatement,
-    Drop(Loss),
-    Kill,
-    Outage(Moment, OutageForm),
-    Shutdown(Moment),
-}
-
-impl Injection {
-    /// Returns whether the fault only makes a worker slow.
-    pub(super) fn is_delay(self) -> bool {
-        self.kind() == FaultKind::Delay
-    }
-
-    pub(super) fn kind(self) -> FaultKind {
-        match self {
-            Injection::Pause | Injection::SlowReply | Injection::SlowStatement => FaultKind::Delay,
-            Injection::Crash => FaultKind::Crash,
-            Injection::Drop(_) => FaultKind::Drop,
-            Injection::Kill => FaultKind::Kill,
-            Injection::Outage(..) => FaultKind::Outage,
-            Injection::Shutdown(_) => FaultKind::Shutdown,
+impl Trigger {
+    /// Returns the rule that performs `action` at this trigger.
+    pub(crate) fn then(self, action: Action) -> Rule {
+        Rule {
+            trigger: self,
+            action,
         }
     }
 
-    /// Returns when an outage or a shutdown begins, and `None` for any other fault.
-    pub(super) fn moment(self) -> Option<Moment> {
+    /// Returns the trigger that occurs when a worker first reaches `place`.
+    pub(crate) fn at(place: Place, moment: Moment) -> Trigger {
+        Trigger::At {
+            place,
+            moment,
+            passes: 0,
+        }
+    }
+
+    pub(crate) fn place(self) -> Option<Place> {
         match self {
-            Injection::Outage(moment, _) | Injection::Shutdown(moment) => Some(moment),
+            Trigger::At { place, .. } => Some(place),
             _ => None,
         }
     }
 
-    pub(super) fn is_idle_outage(self) -> bool {
-        matches!(self, Injection::Outage(Moment::Idle, _))
-    }
-
-    /// Returns whether the fault strikes at its place, as opposed to an idle or starting worker.
-    pub(super) fn is_at_place(self) -> bool {
-        !matches!(self.moment(), Some(Moment::Idle | Moment::Starting))
-    }
-
-    /// Returns whether the fault can strike only at a statement, and not at an event.
-    pub(super) fn needs_statement(self) -> bool {
-        matches!(
-            self,
-            Injection::SlowReply | Injection::SlowStatement | Injection::Drop(_)
-        ) || matches!(self.moment(), Some(Moment::Before | Moment::InFlight))
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Fault {
-    pub(super) injection: Injection,
-    pub(super) place: Place,
-    /// How many times workers execute the statement or event at `place` without a fault before the
-    /// fault is injected there.
-    pub(super) passes: usize,
-    /// Whether a crash or a pause is injected just after the statement or event at `place`, instead
-    /// of just before it. If it is false, the session that is terminated is that of the statement.
-    pub(super) is_after: bool,
-    /// The greatest length of a pause, a slow reply or an outage, in microseconds.
-    pub(super) length: i64,
-    pub(super) wakener: Wakener,
-    /// Whether another worker starts only near the end of `length`, even if the fault takes no time. A
-    /// program that exits when it finds a lease taken would otherwise never see that lease expire. The
-    /// same applies to a worker that looks for abandoned jobs only when it starts.
-    pub(super) has_late_rival: bool,
-}
-
-/// The test of one worker alone. The module `solo` describes it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Solo {
-    pub(super) worker: usize,
-    /// For how long the other workers are only paused before they crash, in microseconds.
-    pub(super) patience: i64,
-}
-
-/// The random decisions that are made in advance for one test of the workers (an episode), such as
-/// when its jobs arrive and which fault is injected.
-#[derive(Clone, Debug)]
-pub(super) struct Plan {
-    /// The seed for the random decisions that are made while the episode runs, such as which step
-    /// comes next.
-    pub(super) seed: u64,
-    pub(super) arrivals: Vec<Arrival>,
-    pub(super) fault: Option<Fault>,
-    /// Whether statements may be paused in the middle of their execution, and replies may be held
-    /// back so that a worker gets other replies or notifications first.
-    pub(super) is_disorderly: bool,
-    /// Whether the episode looks for a double claim. Idle workers then wake up together even if no
-    /// delay is allowed, and a write is paused in mid-execution whenever another worker can run. That
-    /// worker can then take the same job if a claim in a single statement lacks its lock.
-    pub(super) is_race: bool,
-    /// For how long a timer may be postponed so that it fires together with the timer of another
-    /// worker, in microseconds. Workers that wake at the same time compete for the same job.
-    pub(super) gathering: i64,
-    /// For how long the workers keep running after the last job, event or fault before the episode
-    /// ends, in simulated microseconds.
-    pub(super) settling: i64,
-    /// The number of steps of the budget after which a longer wait is cut down to [`SETTLING`].
-    pub(super) settling_steps: Option<u64>,
-    /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
-    /// is not started again after a crash, since it would then repeat its work.
-    pub(super) runs_once: bool,
-    /// Whether timers fire on time for as long as that is affordable, even if all jobs seem done. In the
-    /// first such episode of a run, this begins when a worker writes or reports an event.
-    pub(super) is_punctual: bool,
-    /// Whether a punctual episode lets no timer fire late at all while a job is being handled, however
-    /// many steps that takes. Such an episode decides whether late timers have caused a repetition.
-    pub(super) is_exact: bool,
-    /// Whether the long wait at the end is unnecessary once a job has been repeated after a fault.
-    pub(super) awaits_repetition: bool,
-    /// Whether the episode waits long for a worker that has not repeated its `LISTEN`.
-    pub(super) awaits_listeners: bool,
-    /// The worker that must handle the job of this episode without the others.
-    pub(super) solo: Option<Solo>,
-    /// If the jobs form a [backlog](super::backlog), the time between the last job and the start of
-    /// the workers, in microseconds.
-    pub(super) backlog_age: Option<i64>,
-    /// Whether the episode ends as soon as one job has been handled, and leaves the others unfinished.
-    pub(super) ends_after_one_job: bool,
-}
-
-/// Makes the plan in which job number `job` arrives [punctual](Plan::is_punctual) and
-/// [exact](Plan::is_exact), and all later ones.
-/// Jobs are counted from 1. Returns whether that has changed a plan.
-pub(super) fn make_punctual(plans: &mut [Plan], job: u32) -> bool {
-    let mut jobs = 0;
-    let mut has_changed = false;
-    for plan in plans {
-        jobs += plan.arrivals.len();
-        if jobs >= job as usize {
-            plan.is_punctual = true;
-            has_changed |= !std::mem::replace(&mut plan.is_exact, true);
+    /// Returns the [`Moment`] of a trigger that has a place.
+    pub(crate) fn moment(self) -> Option<Moment> {
+        match self {
+            Trigger::At { moment, .. } => Some(moment),
+            _ => None,
         }
     }
-    has_changed
+
+    /// Returns the number of occurrences that the trigger lets pass, if it counts any.
+    pub(crate) fn passes_mut(&mut self) -> Option<&mut usize> {
+        match self {
+            Trigger::Statement { passes, .. }
+            | Trigger::At { passes, .. }
+            | Trigger::DuringStatement(passes) => Some(passes),
+            _ => None,
+        }
+    }
 }
 
-/// Returns the greatest length of a pause in microseconds, which is 0 if there may be none.
-pub(super) fn max_delay(bounds: &Bounds) -> i64 {
-    max_length(FaultKind::Delay, bounds)
-}
+impl Rule {
+    pub(crate) fn adds_job(&self) -> bool {
+        self.action == Action::AddJob
+    }
 
-/// Like [`max_delay`], for a fault of any kind. An outage can last even if no delay is allowed.
-pub(super) fn max_length(kind: FaultKind, bounds: &Bounds) -> i64 {
-    /// The upper limit on a pause, in milliseconds. Longer pauses would find no further bugs, and
-    /// would overflow the servers' timestamps.
-    const YEAR_MS: u64 = 365 * 86_400_000;
-    match bounds.delays {
-        Some(0) if kind != FaultKind::Outage => 0,
-        _ => bounds.max_delay_ms.min(YEAR_MS) as i64 * MILLISECOND,
+    /// Returns the fault that the rule injects, if it injects one.
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        match self.action {
+            Action::Inject(fault) => Some(fault),
+            _ => None,
+        }
+    }
+
+    /// Iterates over the lengths of time in the rule.
+    fn times(&self) -> impl Iterator<Item = i64> + use<> {
+        let of_trigger = match self.trigger {
+            Trigger::AfterPreviousJob(micros) | Trigger::JobWaiting(micros) => [micros, 0],
+            Trigger::LateInFault { lead_max, onset } => [lead_max, onset.unwrap_or(0)],
+            _ => [0, 0],
+        };
+        let of_action = match self.action {
+            Action::Inject(fault) => fault.length,
+            Action::Advance(micros) => micros,
+            _ => 0,
+        };
+        of_trigger.into_iter().chain([of_action])
+    }
+
+    /// Returns whether the rule injects a fault, or has no meaning without one.
+    pub(crate) fn belongs_to_fault(&self) -> bool {
+        self.fault().is_some() || matches!(self.trigger, Trigger::LateInFault { .. })
     }
 }
 
 impl Plan {
-    /// Returns whether this is one of the [late starts](super::sweep::Sweep::add_late_starts) of a sweep,
-    /// in which a [late rival](Fault::has_late_rival) may find an enqueued job abandoned.
-    pub(super) fn has_late_start(&self) -> bool {
-        !self.arrivals.is_empty() && self.fault.is_some_and(|fault| fault.has_late_rival)
+    /// Returns the number of jobs that the plan adds.
+    pub(crate) fn jobs(&self) -> usize {
+        self.rules.iter().filter(|rule| rule.adds_job()).count()
     }
 
-    /// Returns the plan of an episode in which `jobs` jobs arrive at once, no statement is
-    /// interrupted and no reply is held back.
-    pub(super) fn orderly(sampler: &mut Sampler, jobs: usize, fault: Option<Fault>) -> Plan {
-        Plan {
-            seed: sampler.0.next_u64(),
-            arrivals: vec![Arrival::After(0); jobs],
-            fault,
-            is_disorderly: false,
-            gathering: 50 * MILLISECOND,
-            // Without a producer, no later episode continues this run.
-            settling: if jobs == 0 {
-                LONG_SETTLING
-            } else {
-                SHORT_SETTLING
-            },
-            runs_once: false,
-            is_punctual: false,
-            is_exact: false,
-            awaits_repetition: false,
-            awaits_listeners: false,
-            is_race: false,
-            settling_steps: None,
-            solo: None,
-            backlog_age: None,
-            ends_after_one_job: false,
-        }
+    /// Returns the fault of the plan, if it has one.
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        self.rules.iter().find_map(Rule::fault)
     }
 
-    /// Draws the random plan of an episode. `places` are the statements and events at which a fault
-    /// of `kind` can be injected, so the plan has no fault if there are none. `has_producer` says
-    /// whether a process adds jobs.
-    pub(super) fn draw(
-        sampler: &mut Sampler,
-        kind: Option<FaultKind>,
-        bounds: &Bounds,
-        places: &[Place],
-        has_producer: bool,
-    ) -> Plan {
-        let jobs = if has_producer {
-            1 + sampler.below(3)
-        } else {
-            0
-        };
-        let arrivals = Vec::from_iter((0..jobs).map(|_| match sampler.below(3) {
-            0 => Arrival::Together,
-            1 => Arrival::After(sampler.log_uniform(10 * MILLISECOND, 5 * SECOND)),
-            _ => Arrival::AtStatement(sampler.below(8)),
-        }));
-        // One episode in six has no fault. Those episodes discover the places for later faults, and
-        // find the races that a fault would prevent.
-        let kind = kind.filter(|_| sampler.chance(5, 6));
-        let fault = kind.and_then(|kind| Fault::draw(sampler, kind, bounds, places, jobs));
-        let abandons_work = fault.is_some_and(|fault| !fault.injection.is_delay());
-        // A long wait is the most expensive part of an episode, so it is chosen mainly after a
-        // fault that can leave a lease to expire.
-        let settling = if sampler.chance(1, if abandons_work { 4 } else { 32 }) {
-            LONG_SETTLING
-        } else if has_producer && sampler.chance(1, 2) {
-            // No wait is needed, because the same workers keep running in the next episode.
-            0
-        } else {
-            sampler.log_uniform(SECOND, SETTLING)
-        };
-        Plan {
-            seed: sampler.0.next_u64(),
-            arrivals,
-            fault,
-            is_disorderly: sampler.chance(2, 3),
-            gathering: if sampler.chance(1, 3) {
-                RACE_GATHERING
-            } else {
-                50 * MILLISECOND
-            },
-            settling: settling.max(SHORT_SETTLING * i64::from(abandons_work)),
-            runs_once: false,
-            is_punctual: false,
-            is_exact: false,
-            awaits_repetition: false,
-            awaits_listeners: false,
-            is_race: false,
-            settling_steps: None,
-            solo: None,
-            backlog_age: None,
-            ends_after_one_job: false,
-        }
-    }
-}
-
-impl Moment {
-    fn draw(sampler: &mut Sampler) -> Moment {
-        match sampler.below(12) {
-            0 => Moment::Starting,
-            1..3 => Moment::Idle,
-            3..5 => Moment::Before,
-            5..8 => Moment::InFlight,
-            8..10 => Moment::After,
-            _ => Moment::NextWait,
-        }
-    }
-}
-
-impl Fault {
-    /// Returns this fault with each of the [`CONFIRMABLE_WAITS`] that is less than its length.
-    pub(super) fn shortened(self) -> impl Iterator<Item = Fault> {
-        let shorter = CONFIRMABLE_WAITS
-            .into_iter()
-            .filter(move |length| *length < self.length);
-        shorter.map(move |length| Fault { length, ..self })
+    /// Returns the plan without the rules that [belong to its faults](Rule::belongs_to_fault).
+    pub(crate) fn without_faults(&self) -> Plan {
+        let mut plan = self.clone();
+        plan.rules.retain(|rule| !rule.belongs_to_fault());
+        plan
     }
 
-    /// Returns whether the fault strikes while a worker claims, handles or finishes a job.
-    pub(super) fn strikes_work(self) -> bool {
-        self.injection.is_at_place() && self.place.is_work()
+    /// Returns by how much the rules of the plan [advance](Action::Advance) the clock.
+    pub(crate) fn advance(&self) -> i64 {
+        let micros = self.rules.iter().filter_map(|rule| match rule.action {
+            Action::Advance(micros) => Some(micros),
+            _ => None,
+        });
+        micros.sum()
     }
 
-    /// Returns a fault that strikes when a worker first reaches `place`, and does not end early.
-    pub(super) fn at(place: Place, injection: Injection, length: i64) -> Fault {
-        Fault {
-            injection,
-            place,
-            passes: 0,
-            is_after: false,
-            length,
-            wakener: Wakener::Nothing,
-            has_late_rival: false,
-        }
-    }
-
-    fn draw(
-        sampler: &mut Sampler,
-        kind: FaultKind,
-        bounds: &Bounds,
-        places: &[Place],
-        jobs: usize,
-    ) -> Option<Fault> {
-        let longest = max_length(kind, bounds);
-        let loss = sampler.pick(&[Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning])?;
-        let injection = match kind {
-            FaultKind::Delay if longest == 0 => return None,
-            FaultKind::Delay if sampler.chance(1, 4) => Injection::SlowReply,
-            FaultKind::Delay => Injection::Pause,
-            FaultKind::Crash => Injection::Crash,
-            FaultKind::Drop => Injection::Drop(loss),
-            FaultKind::Kill => Injection::Kill,
-            FaultKind::Outage => {
-                Injection::Outage(Moment::draw(sampler), OutageForm::nth(sampler.below(4)))
-            }
-            FaultKind::Shutdown => Injection::Shutdown(Moment::draw(sampler)),
-        };
-        let of_kind = |wanted| Vec::from_iter(places.iter().copied().filter(|p| p.kind == wanted));
-        let weights = [
-            (
-                PlaceKind::Event,
-                if injection.needs_statement() { 0 } else { 8 },
-            ),
-            (PlaceKind::Write, 5),
-            (PlaceKind::Read, 2),
-            (PlaceKind::Other, 1),
-        ];
-        let known = weights.into_iter().filter(|(k, _)| !of_kind(*k).is_empty());
-        let kinds = known.flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight));
-        let place_kind = sampler.pick(&Vec::from_iter(kinds))?;
-        Some(Fault {
-            injection,
-            has_late_rival: injection.is_delay() && jobs == 0 && sampler.chance(1, 2),
-            place: sampler.pick(&of_kind(place_kind))?,
-            // If no process adds jobs, they come from the setup and their number is unknown.
-            passes: match jobs {
-                _ if injection.moment() == Some(Moment::Starting) => sampler.below(4),
-                0 => usize::from(sampler.chance(1, 8)),
-                _ => sampler.below(jobs) * sampler.below(2),
-            },
-            is_after: sampler.chance(1, 2),
-            // The maximum delay is meant to outlast any lease. A random shorter one can end after
-            // one timeout has fired but before the next.
-            length: if sampler.chance(2, 5) {
-                longest
-            } else {
-                sampler.log_uniform(SECOND, longest.max(1))
-            },
-            wakener: sampler.pick(&[
-                Wakener::Event,
-                Wakener::Event,
-                Wakener::Write,
-                Wakener::SamePlace,
-                Wakener::Nothing,
-            ])?,
+    /// Returns the worker that the plan [suspects](Trigger::JobLost) of having stalled.
+    pub(crate) fn suspect(&self) -> Option<usize> {
+        self.rules.iter().find_map(|rule| match rule.trigger {
+            Trigger::JobLost { suspect } => Some(suspect),
+            _ => None,
         })
+    }
+
+    /// Returns whether the plan adds a job, and a worker starts only [late in a fault](Trigger::LateInFault).
+    /// That worker may then find the job abandoned.
+    pub(crate) fn has_late_start(&self) -> bool {
+        let is_late_start = |rule: &Rule| {
+            matches!(
+                (rule.trigger, &rule.action),
+                (Trigger::LateInFault { .. }, Action::Start(_))
+            )
+        };
+        self.jobs() > 0 && self.rules.iter().any(is_late_start)
+    }
+
+    /// Returns whether the plan concerns the start of the workers, and must therefore be the first of its run.
+    pub(crate) fn begins_run(&self) -> bool {
+        self.rules.iter().any(|rule| {
+            matches!(rule.trigger, Trigger::Statement { .. })
+                || matches!(rule.action, Action::Start(_))
+        })
+    }
+
+    /// Returns whether no episode can follow this one in its run.
+    pub(crate) fn ends_run(&self) -> bool {
+        self.rules.iter().any(|rule| rule.action == Action::End)
+    }
+
+    /// Returns whether timers are on time even if all jobs seem done.
+    pub(crate) fn is_punctual(&self) -> bool {
+        self.timers.punctuality >= Punctuality::Punctual
+    }
+
+    /// Checks that a runner can perform every rule, and that the judge can read the result.
+    ///
+    /// # Errors
+    /// Describes the first rule or number for which that is not so.
+    pub(crate) fn validate(&self) -> Result<(), &'static str> {
+        let times = [
+            self.timers.tolerance,
+            self.timers.gathering,
+            self.settling.micros,
+        ];
+        let mut times = times
+            .into_iter()
+            .chain(self.rules.iter().flat_map(Rule::times));
+        if times.any(|micros| !(0..=YEAR).contains(&micros)) {
+            return Err("a time is negative, or longer than a year");
+        }
+        if self.rules.iter().filter_map(Rule::fault).count() > 1 {
+            return Err("an episode has at most one fault");
+        }
+        let places = Vec::from_iter(self.rules.iter().filter_map(|rule| rule.trigger.place()));
+        if BTreeSet::from_iter(&places).len() < places.len() {
+            return Err("two rules have the same place");
+        }
+        let first_job = self.rules.iter().find(|rule| rule.adds_job());
+        if first_job.is_some_and(|rule| rule.trigger.place().is_some()) {
+            return Err("the first job cannot wait for a place, which counts only after that job");
+        }
+        self.rules
+            .iter()
+            .try_for_each(|rule| self.validate_rule(rule))
+    }
+
+    fn validate_rule(&self, rule: &Rule) -> Result<(), &'static str> {
+        let moment = match rule.trigger {
+            Trigger::Statement { .. } => Some(Moment::Before),
+            trigger => trigger.moment(),
+        };
+        match (rule.trigger, rule.fault().map(|fault| fault.injection)) {
+            (Trigger::Now, Some(_)) => Err("a fault must wait until a worker has started"),
+            (Trigger::LateInFault { .. }, _) if self.fault().is_none() => {
+                Err("`late-in-fault` needs a fault")
+            }
+            (Trigger::JobLost { .. }, _) if !matches!(rule.action, Action::Crash(_)) => {
+                Err("only a crash can follow `job-lost`")
+            }
+            (Trigger::WithPreviousJob, _) if !rule.adds_job() => {
+                Err("only a job can follow `with-previous-job`")
+            }
+            (_, Some(Injection::SlowReply)) if moment != Some(Moment::InFlight) => {
+                Err("a reply can be slow only while its statement is in flight")
+            }
+            (_, Some(Injection::SlowStatement | Injection::Drop(_)))
+                if moment != Some(Moment::Before) =>
+            {
+                Err("a statement can be slow or lose its connection only before it is executed")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Iterates over the workers that the rules name.
+    pub(crate) fn workers(&self) -> impl Iterator<Item = usize> {
+        let acted_on = self.rules.iter().flat_map(|rule| match &rule.action {
+            Action::Start(workers) | Action::Suspend(workers) | Action::Crash(workers) => {
+                &workers[..]
+            }
+            Action::AddJob | Action::Inject(_) | Action::Advance(_) | Action::End => &[],
+        });
+        acted_on.copied().chain(self.suspect())
+    }
+}
+
+#[cfg(test)]
+impl Plan {
+    /// Returns an orderly plan with these rules, which does not settle.
+    pub(crate) fn with_rules(rules: Vec<Rule>) -> Plan {
+        Plan {
+            seed: 0,
+            order: Order::Orderly,
+            timers: Timers {
+                punctuality: Punctuality::Usual,
+                tolerance: 0,
+                gathering: 0,
+            },
+            settling: Settling {
+                micros: 0,
+                steps_max: None,
+                ends_at_repetition: false,
+                awaits_listeners: false,
+            },
+            runs_once: false,
+            rules,
+        }
     }
 }
 
@@ -508,51 +570,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_episodes_before_a_repeated_job_keep_their_timers() {
-        let mut plans = [1, 2, 0, 1].map(|jobs| Plan::orderly(&mut Sampler::new(1, 0), jobs, None));
-        assert!(make_punctual(&mut plans, 3));
-        assert!(!make_punctual(&mut plans, 2));
-        assert_eq!(
-            plans.map(|plan| plan.is_punctual),
-            [false, true, true, true]
-        );
-    }
-
-    fn faults(kind: FaultKind, bounds: &Bounds) -> Vec<Fault> {
-        let place = |kind| Place {
+    fn a_plan_is_invalid_if_a_runner_would_ignore_one_of_its_rules() {
+        let place = Place {
             program: 0,
             site: 1,
             previous: None,
-            kind,
+            kind: PlaceKind::Write,
         };
-        let places = [PlaceKind::Event, PlaceKind::Write].map(place);
-        let mut sampler = Sampler::new(1, 1);
-        let plans = (0..200).map(|_| Plan::draw(&mut sampler, Some(kind), bounds, &places, true));
-        plans.filter_map(|plan| plan.fault).collect()
-    }
-
-    #[test]
-    fn only_faults_of_the_requested_kind_are_drawn() {
-        for kind in FaultKind::ALL {
-            let drawn = faults(kind, &Bounds::default());
-            assert!(!drawn.is_empty());
-            assert!(drawn.iter().all(|fault| fault.injection.kind() == kind));
-        }
-    }
-
-    #[test]
-    fn pauses_stay_within_the_longest_delay_and_slow_replies_follow_statements() {
-        for max_delay_ms in [1, 2_000, 3_600_000] {
-            let bounds = Bounds {
-                max_delay_ms,
-                ..Bounds::default()
-            };
-            for fault in faults(FaultKind::Delay, &bounds) {
-                assert!((1..=max_delay(&bounds)).contains(&fault.length));
-                assert!(
-                    fault.injection == Injection::Pause || fault.place.kind == PlaceKind::Write
-                );
-            }
+        let at = |moment| Trigger::at(place, moment);
+        let inject = |injection| Action::Inject(Fault::new(injection, 0));
+        let drop = || inject(Injection::Drop(Loss::ReplyLost));
+        let late = Trigger::LateInFault {
+            lead_max: 0,
+            onset: None,
+        };
+        let validate = |rules: &[Rule]| Plan::with_rules(rules.to_vec()).validate();
+        assert_eq!(validate(&[at(Moment::Before).then(drop())]), Ok(()));
+        for rules in [
+            &[at(Moment::After).then(drop())][..],
+            &[at(Moment::Before).then(inject(Injection::SlowReply))],
+            &[at(Moment::Before).then(Action::AddJob)],
+            &[
+                at(Moment::Before).then(drop()),
+                at(Moment::After).then(Action::End),
+            ],
+            &[
+                at(Moment::Before).then(drop()),
+                late.then(inject(Injection::Crash)),
+            ],
+            &[Trigger::Now.then(inject(Injection::Crash))],
+            &[Trigger::Now.then(Action::Advance(i64::MAX))],
+            &[Trigger::AfterPreviousJob(-1).then(Action::AddJob)],
+            &[Trigger::JobLost { suspect: 0 }.then(Action::End)],
+            &[Trigger::WithPreviousJob.then(Action::End)],
+            &[late.then(Action::Start(vec![0]))],
+        ] {
+            assert!(validate(rules).is_err(), "{rules:?}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rowlock_model::cause::{Cause, Fact};
 use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS};
-use rowlock_model::live::{ENQUEUE, rough_duration_text};
+use rowlock_model::live::ENQUEUE;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
@@ -14,15 +14,13 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Property};
 
-use super::doubts::Doubt;
-use super::episode::InjectedFault;
-use super::plan::{Injection, Moment, Plan, SECOND};
-use super::{Failure, Series};
+use super::catalog::backlog::{BacklogFacts, waiting_jobs};
+use super::history::{Doubt, History, InjectedFault};
+use super::judge::Finding;
+use super::plan::{Injection, Moment, Plan};
+use super::roster::Roster;
+use super::time::{NOTABLE_LATENESS, SECOND, duration};
 use crate::recorder::start_of;
-use crate::state::global::GlobalState;
-
-/// The least lateness of a timer that is worth a note, in microseconds.
-pub(super) const NOTABLE_LATENESS: i64 = 5 * SECOND;
 
 /// How many reported events and writes a report shows from the end of a run (`LAST_STEPS`), and
 /// from the worker that suffered the fault on each side of that fault (`STEPS_AROUND_FAULT`).
@@ -30,14 +28,14 @@ const LAST_STEPS: usize = 3;
 const STEPS_AROUND_FAULT: usize = 2;
 
 /// The notes on a counterexample, and the steps that they are about.
-pub(super) struct Story {
-    pub(super) notes: Vec<Note>,
-    pub(super) steps: KeySteps,
+pub(crate) struct Story {
+    pub(crate) notes: Vec<Note>,
+    pub(crate) steps: KeySteps,
 }
 
 /// The steps of a counterexample that a reader must see.
 #[derive(Default)]
-pub(super) struct KeySteps {
+pub(crate) struct KeySteps {
     /// The indexes of the steps that the notes mention by number.
     named: Vec<usize>,
     /// The indexes of the last events and writes of the run, and of those of the faulted worker
@@ -50,26 +48,21 @@ pub(super) struct KeySteps {
     stall: Option<(String, &'static str)>,
 }
 
-pub(super) fn duration(micros: i64) -> String {
-    rough_duration_text(micros.unsigned_abs() / 1_000)
-}
-
 /// Describes a fault, such as "`worker-1` pauses for 16 min after step 31".
-fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> String {
-    let label = &global.config.actors[injected.process].name;
-    let (since, until) = injected.period;
-    let micros = until.unwrap_or(end_micros) - since;
+fn describe(roster: &Roster, injected: &InjectedFault, end_micros: i64) -> String {
+    let label = roster.name(injected.worker);
+    let micros = injected.micros(end_micros);
     let is_brief = micros < TIME_GRID;
     let length = duration(micros);
     // Reports count steps from 1.
     let step = injected.step + 1;
     let after = injected.after.map(|at| at + 1);
-    let in_flight = after.filter(|_| injected.fault.injection.moment() == Some(Moment::InFlight));
+    let in_flight = after.filter(|_| injected.trigger.moment() == Some(Moment::InFlight));
     let moment = in_flight.map_or(format!("step {step}"), |sent| {
         format!("step {step}, before the reply to step {sent} has arrived")
     });
     match (injected.fault.injection, after) {
-        (injection, _) if injection.is_delay() && is_brief => {
+        _ if injected.fault.is_delay() && is_brief => {
             format!("`{label}` is held up for a moment")
         }
         (Injection::Crash, _) => format!("`{label}` crashes in step {step}"),
@@ -87,21 +80,21 @@ fn describe(global: &GlobalState, injected: &InjectedFault, end_micros: i64) -> 
                 "a statement that `{label}` sends after step {previous} is held back for {length}"
             )
         }
-        (Injection::Outage(_, form), _) if form.is_total => {
+        (Injection::Outage(form), _) if form.is_total => {
             format!("the database is down for {length} from {moment}")
         }
-        (Injection::Outage(..), _) => {
+        (Injection::Outage(_), _) => {
             format!("`{label}` cannot reach the database for {length} from {moment}")
         }
-        (Injection::Shutdown(_), _) => {
-            let end = match until {
+        (Injection::Shutdown, _) => {
+            let end = match injected.until {
                 None => String::new(),
                 Some(_) if micros < SECOND => ", and ends within a second".to_owned(),
                 Some(_) => format!(", and ends {length} later"),
             };
             format!("`{label}` gets SIGTERM in {moment}{end}")
         }
-        (Injection::Drop(_) | Injection::Kill, _) => {
+        (Injection::Drop(_) | Injection::Kill(_), _) => {
             format!("`{label}` loses a connection in step {step}")
         }
     }
@@ -163,32 +156,34 @@ fn is_work(event: &Event, commits: bool) -> bool {
 }
 
 /// Returns the notes that describe a counterexample of the live mode, such as its fault and its
-/// late timers, and the steps that the report must show. `violation` is the replay of `failure`,
-/// which may have been shrunk. `series` and `episode` say where the failure was first found.
-pub(super) fn tell(
-    global: &GlobalState,
-    failure: &Failure,
+/// late timers, and the steps that the report must show. `violation` is the replay of the run with this
+/// `history` and `finding`, which may have been shrunk. `series` and `episode` are the numbers of those in
+/// which the violation was first found.
+pub(crate) fn tell(
+    roster: &Roster,
+    (history, finding): (&History, &Finding),
     violation: &Violation,
-    series: Series,
-    episode: u64,
+    (series, episode): (u32, u64),
 ) -> Story {
+    let summary = history.summary();
+    let age = summary.backlog_age();
     let events = &violation.schedule.events;
     let mut notes = Vec::new();
-    let is_work = |at: &usize| is_work(&events[*at], failure.deployment.commits.contains(at));
+    let is_work = |at: &usize| is_work(&events[*at], summary.commits.contains(at));
     let mut named = Vec::new();
     let mut steps = Vec::from_iter((0..events.len()).rev().filter(is_work).take(LAST_STEPS));
     let is_event = |at: &usize| matches!(events[*at].action(), Some(ClientAction::Report(_)));
     steps.extend((0..events.len()).rev().filter(is_event).take(LAST_STEPS));
-    let mut injected_faults = failure.deployment.injected_faults.clone();
+    let mut injected_faults = summary.faults.clone();
     injected_faults.retain(|injected| injected.step < events.len() || injected.after.is_some());
-    let mut text = format!("found in episode {episode} of series {}; ", series.number);
+    let mut text = format!("found in episode {episode} of series {series}; ");
     if let Some((last, earlier)) = injected_faults.split_last() {
         let mut injected = last.clone();
         let before = &events[..injected.step.min(events.len())];
-        let is_own = |at: &usize| is_action_of(&events[*at], injected.process);
+        let is_own = |at: &usize| is_action_of(&events[*at], injected.worker);
         let work = (0..before.len()).rev().filter(is_own).filter(is_work);
         steps.extend(work.take(STEPS_AROUND_FAULT));
-        if injected.fault.injection.is_delay() {
+        if injected.fault.is_delay() {
             // A write that matches no row often shows that the worker has lost its claim meanwhile.
             let later = (before.len()..events.len()).filter(is_own);
             let attempts = later.filter(|at| is_work(at) || is_write(&events[*at]));
@@ -196,12 +191,12 @@ pub(super) fn tell(
         }
         let previous = before
             .iter()
-            .rposition(|e| is_action_of(e, injected.process));
+            .rposition(|e| is_action_of(e, injected.worker));
         injected.after = injected.after.or(previous);
         named.extend(injected.after);
-        named.extend((!injected.fault.injection.is_delay()).then_some(injected.step));
-        let mut fault = describe(global, &injected, failure.end_micros);
-        if failure.deployment.plans.iter().any(Plan::has_late_start) {
+        named.extend((!injected.fault.is_delay()).then_some(injected.step));
+        let mut fault = describe(roster, &injected, finding.end.micros);
+        if summary.plans.iter().any(Plan::has_late_start) {
             fault += ", and one worker starts late";
         }
         text += &if !earlier.is_empty() {
@@ -210,7 +205,7 @@ pub(super) fn tell(
                 "Rowlock injected {count} faults into this run, although the violation may \
                 not depend on them; in the last one, {fault}"
             )
-        } else if failure.needs_fault {
+        } else if finding.needs_fault {
             format!("in this run {fault}")
         } else {
             format!("in this run {fault}, although the violation may not depend on that")
@@ -218,34 +213,34 @@ pub(super) fn tell(
     } else {
         text += "this run has no fault";
     }
-    if let age @ 1.. = failure.deployment.backlog_age() {
+    if age > 0 {
         text += &format!(
             ", but its jobs are {} old when the workers start",
             duration(age)
         );
     }
-    let lateness = failure.deployment.lateness;
+    let lateness = finding.end.lateness;
     if lateness >= NOTABLE_LATENESS {
         text += &format!(", and timers fire up to {} late", duration(lateness));
     }
-    notes.push(if failure.fault() == Some(FaultKind::Delay) {
+    notes.push(if finding.fault == Some(FaultKind::Delay) {
         Note::hint(text + "; ").setting(Setting::MaxDelay, " limits such delays")
     } else {
         Note::hint(text)
     });
-    if let Some(jobs @ 2..) = failure.deployment.plans.first().map(Plan::backlog_jobs) {
+    if let Some(jobs @ 2..) = summary.plans.first().map(waiting_jobs) {
         let mut text = format!("{jobs} jobs are waiting when the workers start");
-        let is_age_irrelevant = failure.deployment.backlog_age() == 0;
+        let is_age_irrelevant = age == 0;
         if is_age_irrelevant
-            && failure.deployment.backlog.has_taken(jobs)
-            && failure.property.is_stated_as(ONLY_A_FAULT_REPEATS)
+            && BacklogFacts::of(history).has_taken(jobs)
+            && finding.property.is_stated_as(ONLY_A_FAULT_REPEATS)
         {
             text += "; if a worker claims more jobs than it can start at once, check that their \
                      leases last until the last job is finished";
         }
         notes.push(Note::hint(text));
     }
-    notes.extend(failure.wait_micros.map(|micros| {
+    notes.extend(finding.wait_micros.map(|micros| {
         Note::hint(match micros {
             ..SECOND => "after the last step, every worker has ended or waits forever".to_owned(),
             _ => format!(
@@ -255,8 +250,8 @@ pub(super) fn tell(
             ),
         })
     }));
-    let stall = failure.stall().map(|stall| {
-        let label = &global.config.actors[stall.worker].name;
+    let stall = finding.stall.map(|stall| {
+        let label = roster.name(stall.worker);
         let last = last_statement(events, stall.worker);
         named.extend(last);
         notes.push(Note::hint(describe_doubt(
@@ -280,14 +275,14 @@ pub(super) fn tell(
             )
         }));
         let fault = if stall.doubt.has_lost_connection {
-            failure.fault().map_or("a fault", FaultKind::with_article)
+            finding.fault.map_or("a fault", FaultKind::with_article)
         } else {
             "the shutdown of another worker"
         };
         (label.to_string(), fault)
     });
     if let Some(last) = injected_faults.last() {
-        let worker = failure.stall().map_or(last.process, |stall| stall.worker);
+        let worker = finding.stall.map_or(last.worker, |stall| stall.worker);
         let is_shown = |event: &Event| match event.action() {
             Some(ClientAction::Disrupt(stage)) => {
                 *stage != Disruption::ServerStarts && is_action_of(event, worker)
@@ -296,9 +291,9 @@ pub(super) fn tell(
         };
         named.extend((last.step..events.len()).filter(|at| is_shown(&events[*at])));
     }
-    if failure.wait_micros.is_some() && stall.is_none() {
+    if finding.wait_micros.is_some() && stall.is_none() {
         // If a fault strikes during a job, a worker that still polls is probably not the cause.
-        let doubts = &failure.deployment.doubts;
+        let doubts = &summary.doubts;
         for (&worker, &doubt) in doubts.disconnected() {
             let is_before_fault =
                 |last: &usize| injected_faults.iter().any(|fault| *last < fault.step);
@@ -308,9 +303,9 @@ pub(super) fn tell(
                 .is_some_and(is_before_fault);
             let has_struck_no_job = injected_faults
                 .iter()
-                .all(|injected| !injected.fault.injection.is_at_place());
+                .all(|injected| injected.trigger.place().is_none());
             if is_silent || has_struck_no_job {
-                let label = &global.config.actors[worker].name;
+                let label = roster.name(worker);
                 let last = last_statement(events, worker);
                 named.extend(last);
                 notes.push(Note::hint(describe_doubt(label, doubt, last, is_silent)));
@@ -321,7 +316,7 @@ pub(super) fn tell(
         stall,
         named,
         recent: steps,
-        has_outage: failure.fault() == Some(FaultKind::Outage),
+        has_outage: finding.fault == Some(FaultKind::Outage),
     };
     Story { notes, steps }
 }
@@ -329,7 +324,7 @@ pub(super) fn tell(
 /// Adds `steps` to the events that the report of a counterexample shows. It also removes the clock
 /// advances from those events and from the faults in the cause, since a worker's polls are
 /// separated by many irrelevant ones. If a worker has stalled, the violation is restated as that.
-pub(super) fn highlight(violation: &mut Violation, steps: &KeySteps) {
+pub(crate) fn highlight(violation: &mut Violation, steps: &KeySteps) {
     let events = &violation.schedule.events;
     let is_omitted = |at: &usize| match events[*at].choice {
         Choice::Advance(_) => true,

@@ -5,19 +5,19 @@ use std::sync::Arc;
 
 /// The statements of the workers in a series of episodes.
 #[derive(Debug, Default)]
-pub(super) struct Statements {
+pub(crate) struct Statements {
     /// The SQL of all their requests.
-    pub(super) sent: BTreeSet<Arc<str>>,
+    pub(crate) sent: BTreeSet<Arc<str>>,
     /// The SQL of the transactions that have committed changes while there were jobs. A poll that
     /// finds no job commits no change, so its statements are not among these.
-    pub(super) committed: BTreeSet<Arc<str>>,
+    pub(crate) committed: BTreeSet<Arc<str>>,
     /// The SQL of the open transaction of each connection.
     open: BTreeMap<usize, BTreeSet<Arc<str>>>,
 }
 
 impl Statements {
     /// Records a request of a worker on a connection.
-    pub(super) fn record(&mut self, connection: usize, sql: &Arc<str>) {
+    pub(crate) fn record(&mut self, connection: usize, sql: &Arc<str>) {
         self.sent.insert(Arc::clone(sql));
         self.open
             .entry(connection)
@@ -26,14 +26,14 @@ impl Statements {
     }
 
     /// Records that a connection has committed changes.
-    pub(super) fn commit(&mut self, connection: usize) {
+    pub(crate) fn commit(&mut self, connection: usize) {
         self.committed
             .extend(self.open.get(&connection).into_iter().flatten().cloned());
     }
 
     /// Forgets the statements of the transactions that have ended. `is_open` says whether a
     /// connection is still in one.
-    pub(super) fn retain_open(&mut self, is_open: impl Fn(usize) -> bool) {
+    pub(crate) fn retain_open(&mut self, is_open: impl Fn(usize) -> bool) {
         self.open.retain(|connection, _| is_open(*connection));
     }
 }

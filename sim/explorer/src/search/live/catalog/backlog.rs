@@ -20,19 +20,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use rowlock_engine::interrupt;
 use rowlock_model::note::Note;
-use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::Verdict;
-use rowlock_model::work::{self, Allowance};
 
-use super::episode::Episode;
-use super::places::Places;
-use super::plan::{HOUR, Plan, RACE_GATHERING, SHORT_SETTLING, Sampler, max_delay};
-use super::story::duration;
 use super::sweep::BATCH_JOBS;
-use super::{Halt, SeriesRun};
-use crate::state::global::PathAbort;
+use super::{Catalog, RACE_GATHERING};
+use crate::search::live::history::{Claims, EventRole, History, Record};
+use crate::search::live::judge::{Places, Unknown};
+use crate::search::live::plan::{Action, Plan, Trigger};
+use crate::search::live::time::{HOUR, duration, max_delay};
 
 /// The number of jobs in the first backlog. With fewer, the first worker to start often finishes all of
 /// them before the second has sent its first claim.
@@ -45,12 +40,9 @@ const BATCH_MAX: usize = 100;
 /// measurement is made only if the smaller one had too few jobs.
 const MEASURED_JOBS: [usize; 2] = [24, BATCH_MAX + 1];
 
-/// The backlogs after the first may use the steps that the check has left, divided by this number.
-const BUDGET_DIVISOR: u64 = 10;
-
 /// The backlogs on which the workers are tested, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Backlog {
+pub(crate) enum Backlog {
     /// A few jobs, which show how the workers treat old jobs.
     First,
     /// This many jobs, which only measure the size of a batch and the capacity of the workers. The
@@ -69,34 +61,65 @@ impl Backlog {
     }
 }
 
-/// Returns why the episode with `backlog` could not be judged, unless `halt` must end the series.
-fn gap(halt: &Halt, backlog: Backlog) -> Option<String> {
-    Some(match halt {
-        Halt::Failed(_) | Halt::Error(_) => return None,
-        Halt::Inconclusive(verdict)
-            if interrupt::is_pending() || matches!(**verdict, Verdict::Unsupported(_)) =>
-        {
-            return None;
+impl Catalog {
+    /// Returns the plan of the episode with `backlog`. The workers keep running for `settling`
+    /// microseconds after the last job.
+    pub(crate) fn backlog(&mut self, backlog: Backlog, settling: i64) -> Plan {
+        // A user who rules out long pauses of a worker has not ruled out a long queue.
+        let age = max_delay(&self.bounds).max(HOUR);
+        let mut plan = self.settling_for(backlog.jobs(), settling);
+        plan.timers.gathering = RACE_GATHERING;
+        // The lateness of each timer in a handler would add up over the jobs of a batch.
+        plan.timers.tolerance = 0;
+        plan.rules.extend([
+            Trigger::JobsAdded.then(Action::Advance(age)),
+            Trigger::JobsAdded.then(Action::Start(self.roster.indexes().collect())),
+        ]);
+        if let Backlog::Measurement(_) = backlog {
+            plan.rules.push(Trigger::JobHandled.then(Action::End));
         }
-        Halt::Discarded(property) => format!(
+        plan
+    }
+}
+
+/// Returns the number of jobs that are waiting when the workers of `plan` start.
+pub(crate) fn waiting_jobs(plan: &Plan) -> usize {
+    let has_backlog = plan
+        .rules
+        .iter()
+        .any(|rule| rule.trigger == Trigger::JobsAdded && matches!(rule.action, Action::Start(_)));
+    if has_backlog { plan.jobs() } else { 0 }
+}
+
+/// Returns the note on an episode with `backlog` that could not be judged for this `reason`. Its jobs had
+/// an `age` in microseconds, and `places` are those of the workers.
+pub(crate) fn gap_note(backlog: Backlog, reason: &Unknown, age: i64, places: &Places) -> Note {
+    let age = duration(age);
+    let subject = if backlog != Backlog::First {
+        "as many jobs as the workers can take at once, as in a full batch"
+    } else if places.has_lead_ins() {
+        &format!("a full batch, or any jobs that are {age} old when the workers start")
+    } else {
+        &format!("jobs that are {age} old when the workers start")
+    };
+    let reason = match reason {
+        Unknown::Discarded(property) => &format!(
             "a run with {} such jobs violates `{property}`, which is a bug unless the queue may \
              discard old jobs",
             backlog.jobs()
         ),
-        Halt::JobInDoubt => {
-            "the jobs could not all be added while no worker was running".to_owned()
-        }
-        Halt::OutOfBudget => "the budget was too small for that run".to_owned(),
+        Unknown::JobInDoubt => "the jobs could not all be added while no worker was running",
+        Unknown::OutOfBudget => "the budget was too small for that run",
         // The first backlog has shown that the workers accept old jobs.
-        Halt::Inconclusive(_) if backlog != Backlog::First => {
-            "that run did not finish, most likely because the budget was too small".to_owned()
+        _ if backlog != Backlog::First => {
+            "that run did not finish, most likely because the budget was too small"
         }
-        Halt::Inconclusive(_) => {
+        _ => {
             "that run did not finish, either because it takes too many steps, or because the workers \
              leave such jobs waiting, which is a bug unless they are meant to expire"
-                .to_owned()
         }
-    })
+    };
+    Note::coverage(format!("the result does not cover {subject}: {reason}"))
 }
 
 /// Returns what remains unknown after the workers have handled a batch in `micros` microseconds, and have
@@ -135,34 +158,64 @@ fn describe_test(size: usize, micros: i64) -> (String, String) {
 }
 
 /// The largest number of rows that each statement has returned or changed. The key is the
-/// [digest](super::places::site) of the statement.
+/// [digest](crate::search::live::plan::Place::site) of the statement.
 type RowCounts = BTreeMap<u64, usize>;
 
 /// What an episode with a backlog has shown about the workers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BacklogFacts {
+pub(crate) struct BacklogFacts {
+    /// The number of workers that have started.
     workers: usize,
     row_counts: RowCounts,
-    /// The number of jobs that the workers had [taken](super::claims::Claims::taken) when the first job was handled.
+    /// The number of jobs that the workers had [taken](Claims::taken) when the first job was handled.
     taken_jobs: Option<usize>,
     /// The period from the start of the workers until the last handled job, in microseconds.
     period: Range<i64>,
 }
 
 impl BacklogFacts {
-    /// Records that a job is handled at the time `now`, when the workers have taken `taken_jobs` jobs.
-    pub(super) fn note_handled_job(&mut self, taken_jobs: usize, now: i64) {
-        self.taken_jobs.get_or_insert(taken_jobs);
-        self.period.end = now;
+    /// Reads the facts from the history of an episode with a backlog.
+    pub(crate) fn of(history: &History) -> BacklogFacts {
+        let mut facts = BacklogFacts::default();
+        let mut claims = Claims::default();
+        for entry in history.entries() {
+            claims.observe(entry);
+            match &entry.record {
+                Record::Acted(Action::Start(workers)) => {
+                    facts.workers = workers.len();
+                    facts.period = entry.micros..entry.micros;
+                }
+                Record::Rows { site, count } => {
+                    let largest = facts.row_counts.entry(*site).or_default();
+                    *largest = (*largest).max(*count);
+                }
+                Record::Event {
+                    role: EventRole::Handled,
+                    ..
+                } => {
+                    facts.taken_jobs.get_or_insert(claims.taken.len());
+                    facts.period.end = entry.micros;
+                }
+                _ => {}
+            }
+        }
+        facts
+    }
+
+    /// Omits the row counts of the statements that are not among `places`, such as those that occur only
+    /// at startup.
+    pub(crate) fn retain_places(&mut self, places: &Places) {
+        self.row_counts
+            .retain(|site, _| places.all().iter().any(|place| place.site == *site));
     }
 
     /// Returns whether the workers have taken this many `jobs` before they finished one.
-    pub(super) fn has_taken(&self, jobs: usize) -> bool {
+    pub(crate) fn has_taken(&self, jobs: usize) -> bool {
         self.taken_jobs == Some(jobs)
     }
 
     /// Returns how long the workers have needed for the jobs, in microseconds.
-    fn micros(&self) -> i64 {
+    pub(crate) fn micros(&self) -> i64 {
         self.period.end - self.period.start
     }
 }
@@ -190,8 +243,8 @@ fn batch_sizes(first: &RowCounts, measured: &RowCounts) -> BTreeSet<usize> {
     sizes
 }
 
-/// A function that runs the episode with a backlog, as [`SeriesRun::run_backlog`] does.
-type RunBacklog<'a> = dyn FnMut(Backlog) -> Result<Option<BacklogFacts>, Halt> + 'a;
+/// A function that runs the episode with a backlog. It returns `None` if that episode cannot be judged.
+type RunBacklog<'a, E> = dyn FnMut(Backlog) -> Result<Option<BacklogFacts>, E> + 'a;
 
 /// The longest backlog with which the workers have been measured so far.
 struct Measured {
@@ -202,11 +255,11 @@ struct Measured {
 impl Measured {
     /// Measures again with more jobs, for as long as the backlog `has_too_few_jobs` and can grow.
     /// Returns whether each of those episodes could be judged.
-    fn grow(
+    fn grow<E>(
         &mut self,
         has_too_few_jobs: fn(&Measured) -> bool,
-        run: &mut RunBacklog<'_>,
-    ) -> Result<bool, Halt> {
+        run: &mut RunBacklog<'_, E>,
+    ) -> Result<bool, E> {
         for jobs in MEASURED_JOBS {
             if jobs > self.jobs && has_too_few_jobs(self) {
                 let Some(facts) = run(Backlog::Measurement(jobs))? else {
@@ -232,10 +285,10 @@ impl Measured {
 
 /// Runs the further backlogs that are needed according to `first`, and returns the notes on those that
 /// have passed. The batches precede the capacity, whose test costs more steps.
-fn test_further_backlogs(
+pub(crate) fn test_further_backlogs<E>(
     first: &BacklogFacts,
-    run: &mut RunBacklog<'_>,
-) -> Result<Vec<Note>, Halt> {
+    run: &mut RunBacklog<'_, E>,
+) -> Result<Vec<Note>, E> {
     let mut notes = Vec::new();
     let mut measured = Measured {
         jobs: JOBS,
@@ -264,148 +317,6 @@ fn test_further_backlogs(
         notes.push(capacity_note(jobs, facts.micros()));
     }
     Ok(notes)
-}
-
-impl Plan {
-    /// Returns the number of jobs in the backlog, or 0 if the episode has none.
-    pub(super) fn backlog_jobs(&self) -> usize {
-        self.backlog_age.map_or(0, |_| self.arrivals.len())
-    }
-}
-
-impl SeriesRun<'_> {
-    /// Runs the episodes with a backlog. The first of them may take `steps` steps.
-    ///
-    /// # Errors
-    /// Returns the failure of an episode with a backlog, or the reason why the check cannot go on.
-    pub(super) fn test_backlog(&mut self, steps: u64, sampler: &mut Sampler) -> Result<(), Halt> {
-        let Some(first) = self.run_backlog(Backlog::First, steps, SHORT_SETTLING, sampler)? else {
-            return Ok(());
-        };
-        // Jobs can outlast a lease only if they take time.
-        if !self.tally.places.has_lead_ins() {
-            return Ok(());
-        }
-        let end = work::spent().saturating_add(steps.max(work::left() / BUDGET_DIVISOR));
-        // A rival that has taken over one of the last jobs reports the job only when its handler ends.
-        // A handler takes no longer than the whole first backlog did, but late timers can double that time.
-        let settling = SHORT_SETTLING.max(2 * first.micros());
-        let mut run = |backlog| {
-            self.run_backlog(
-                backlog,
-                end.saturating_sub(work::spent()),
-                settling,
-                sampler,
-            )
-        };
-        let notes = test_further_backlogs(&first, &mut run)?;
-        self.tally.backlog_gaps.extend(notes);
-        Ok(())
-    }
-
-    /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
-    /// steps. The workers keep running for `settling` microseconds after the last job. The row counts in
-    /// the result omit the statements that occur only at startup. If the episode cannot be judged,
-    /// this returns `None`, and leaves a note with the reason.
-    fn run_backlog(
-        &mut self,
-        backlog: Backlog,
-        steps: u64,
-        settling: i64,
-        sampler: &mut Sampler,
-    ) -> Result<Option<BacklogFacts>, Halt> {
-        // A user who rules out long pauses of a worker has not ruled out a long queue.
-        let age = max_delay(&self.run.bounds).max(HOUR);
-        let plan = Plan {
-            backlog_age: Some(age),
-            ends_after_one_job: matches!(backlog, Backlog::Measurement(_)),
-            gathering: RACE_GATHERING,
-            settling,
-            ..Plan::orderly(sampler, backlog.jobs(), None)
-        };
-        let counts_before = self.tally.counts.clone();
-        self.forget();
-        self.plans = vec![plan.clone()];
-        let allowance = Allowance::part(steps);
-        let mut result = self.rerun(std::slice::from_ref(&plan));
-        drop(allowance);
-        if let Err(Halt::Failed(failure)) = result {
-            result = self.repeat_on_time(failure);
-            // A repetition whose cause remains unknown must not pass.
-            if let Err(halt @ Halt::Inconclusive(_)) = result {
-                return Err(halt);
-            }
-        }
-        let gap = result.as_ref().err().and_then(|halt| gap(halt, backlog));
-        let ends_series = result.is_err() && gap.is_none();
-        if plan.ends_after_one_job && !ends_series {
-            // The jobs that the episode leaves unfinished must not look as if they were lost.
-            self.tally.counts = counts_before;
-        } else if gap.is_none() {
-            self.tally.counts.episodes += 1;
-            self.tally.faults.row(None).episodes += 1;
-        }
-        if let Some(reason) = gap {
-            let age = duration(age);
-            let subject = if backlog != Backlog::First {
-                "as many jobs as the workers can take at once, as in a full batch"
-            } else if self.tally.places.has_lead_ins() {
-                &format!("a full batch, or any jobs that are {age} old when the workers start")
-            } else {
-                &format!("jobs that are {age} old when the workers start")
-            };
-            let text = format!("the result does not cover {subject}: {reason}");
-            self.tally.backlog_gaps.push(Note::coverage(text));
-            return Ok(None);
-        }
-        result?;
-        let places = self.profile.places.get().map_or(&[][..], Places::all);
-        let mut facts = std::mem::take(&mut self.deployment.backlog);
-        facts
-            .row_counts
-            .retain(|site, _| places.iter().any(|place| place.site == *site));
-        Ok(Some(facts))
-    }
-}
-
-impl Episode<'_> {
-    /// Returns whether the workers have not started yet, because the backlog is incomplete.
-    pub(super) fn is_building_backlog(&self) -> bool {
-        !self.withheld_starts.is_empty()
-    }
-
-    /// Records how many rows the last step has returned or changed. `site` is the digest of its statement.
-    pub(super) fn count_rows(&mut self, site: u64) {
-        let Some(response) = &self.global.effects.response else {
-            return;
-        };
-        let largest = self.deployment.backlog.row_counts.entry(site).or_default();
-        for result in response.replies() {
-            *largest = result
-                .rows
-                .len()
-                .max(result.affected as usize)
-                .max(*largest);
-        }
-    }
-
-    /// Lets the jobs of a complete backlog age, and then lets the workers start. Returns whether that
-    /// was due.
-    pub(super) fn release_backlog(&mut self) -> Result<bool, PathAbort> {
-        let is_due = self.is_building_backlog() && self.arrivals.is_empty() && self.can_add_job();
-        let Some(age) = self.plan.backlog_age.filter(|_| is_due) else {
-            return Ok(false);
-        };
-        self.deployment.exceeds_bounds |= age > max_delay(self.bounds);
-        if age > 0 {
-            self.apply(Choice::Advance(age))?;
-        }
-        self.deployment.starts = std::mem::take(&mut self.withheld_starts);
-        self.deployment.backlog.workers = self.workers().count();
-        self.deployment.backlog.period = self.now()..self.now();
-        self.waiting.note_disturbance(self.now());
-        Ok(true)
-    }
 }
 
 #[cfg(test)]
@@ -442,7 +353,7 @@ mod tests {
         let mut backlogs = Vec::new();
         let result = test_further_backlogs(&facts(Backlog::First), &mut |backlog| {
             backlogs.push(backlog);
-            Ok(Some(facts(backlog)))
+            Ok::<_, ()>(Some(facts(backlog)))
         });
         assert!(result.is_ok());
         backlogs

@@ -5,24 +5,11 @@
 //! worker has not handed the job back. A further write hands a job back if it follows `SIGTERM`, or if it
 //! restores a column that the claim has changed, as `state = 'queued'` does before a retry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Row;
 
-/// The process that has sent a statement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Writer {
-    /// The producer, while it adds the job with this number.
-    Producer(u32),
-    /// The worker with this index.
-    Worker(usize),
-    /// The worker with this index, after it has got `SIGTERM`.
-    Stopping(usize),
-    /// A worker whose session holds a lock outside any transaction, such as an advisory lock. The lock
-    /// counts as the claim, and ends with the session.
-    Locking,
-}
+use super::record::{Entry, EventRole, Reaction, Record, RowChange, Writer};
 
 #[derive(Debug)]
 struct JobRow {
@@ -47,50 +34,45 @@ impl JobRow {
 
 /// A job that a worker has left claimed, and that was taken again later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LeftJob {
-    pub(super) job: u32,
-    pub(super) worker: usize,
-    pub(super) waited_micros: i64,
+pub(crate) struct LeftJob {
+    pub(crate) job: u32,
+    pub(crate) worker: usize,
+    pub(crate) waited_micros: i64,
 }
 
 /// The rows of the unfinished jobs of one episode.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(crate) struct Claims {
     rows: Vec<JobRow>,
-    /// The writes of each connection's open transaction, each as a table, an old row and a new row.
-    uncommitted: BTreeMap<usize, Vec<Write>>,
-    pub(super) left: Option<LeftJob>,
+    pub(crate) left: Option<LeftJob>,
     /// The numbers of the jobs of which a worker has changed or deleted a row.
-    pub(super) taken: BTreeSet<u32>,
+    pub(crate) taken: BTreeSet<u32>,
 }
 
-type Write = (u32, Option<Row>, Option<Row>);
-
 impl Claims {
-    /// Records a write, a commit or a rollback on a connection of `writer`, at the time `now`.
-    pub(super) fn record(
-        &mut self,
-        connection: usize,
-        writer: Writer,
-        event: &TraceEvent,
-        now: i64,
-    ) {
-        let writes = self.uncommitted.entry(connection).or_default();
-        match event {
-            TraceEvent::Write { table, old, new } => {
-                writes.push((*table, old.clone(), new.clone()))
-            }
-            TraceEvent::RolledBack => writes.clear(),
-            TraceEvent::Committed(_) => {
-                for write in std::mem::take(writes) {
-                    self.commit(writer, write, now);
+    /// Follows the rows through one more entry of the episode.
+    pub(crate) fn observe(&mut self, entry: &Entry) {
+        match &entry.record {
+            Record::Changed { writer, changes } => {
+                for change in changes {
+                    self.commit(*writer, change.clone(), entry.micros);
                 }
             }
+            Record::Event {
+                line,
+                role: EventRole::Handled,
+                ..
+            } => self.note_handled(line),
+            Record::Finished { .. } => self.rows.clear(),
+            Record::Stopped {
+                worker,
+                reaction: Reaction::Exited,
+            } => self.note_exit(*worker, entry.micros),
             _ => {}
         }
     }
 
-    fn commit(&mut self, writer: Writer, (table, old, new): Write, now: i64) {
+    fn commit(&mut self, writer: Writer, RowChange { table, old, new }: RowChange, now: i64) {
         let is_written = |row: &JobRow| row.table == table && Some(&row.image) == old.as_ref();
         let Some(at) = self.rows.iter().position(is_written) else {
             if let (Writer::Producer(job), None, Some(image)) = (writer, old, new) {
@@ -133,22 +115,16 @@ impl Claims {
         self.rows.extend(new.map(|image| JobRow { image, ..row }));
     }
 
-    /// Records an event that `--handled` has counted, such as `job 7 handled`, or that any property has
-    /// counted if that option is absent. The jobs whose numbers occur in it count as finished.
-    pub(super) fn note_event(&mut self, line: &str) {
+    /// Records an event such as `job 7 handled`. The jobs whose numbers occur in it count as finished.
+    pub(crate) fn note_handled(&mut self, line: &str) {
         let numbers = line.split(|c: char| !c.is_ascii_digit());
         for job in numbers.filter_map(|number| number.parse::<u32>().ok()) {
             self.rows.retain(|row| row.job != job);
         }
     }
 
-    /// Records that all jobs so far are finished.
-    pub(super) fn note_completion(&mut self) {
-        self.rows.clear();
-    }
-
     /// Records that a worker has handled `SIGTERM`, and has exited at the time `now`.
-    pub(super) fn note_exit(&mut self, worker: usize, now: i64) {
+    fn note_exit(&mut self, worker: usize, now: i64) {
         for row in self
             .rows
             .iter_mut()
@@ -174,13 +150,12 @@ mod tests {
         let mut old = None;
         for (version, writer) in (0..).zip([&[Producer(4)], writers, &[Worker(1)]].concat()) {
             if writer == Worker(1) {
-                claims.note_event(event);
+                claims.note_handled(event);
                 claims.note_exit(0, 1);
             }
             let new = Some(Row::from([Value::Int(version), Value::Int(version % 3)]));
             let old = std::mem::replace(&mut old, new.clone());
-            claims.record(0, writer, &TraceEvent::Write { table: 1, old, new }, 10);
-            claims.record(0, writer, &TraceEvent::Committed(None), 10);
+            claims.commit(writer, RowChange { table: 1, old, new }, 10);
         }
         claims.left
     }

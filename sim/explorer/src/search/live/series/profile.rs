@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 
-use super::places::Places;
-use super::plan::SECOND;
+use crate::search::live::judge::Places;
+use crate::search::live::time::SECOND;
 
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
 /// the first series before it.
@@ -15,16 +15,16 @@ use super::plan::SECOND;
 pub struct WorkerProfile {
     /// The statements and events of workers that get jobs from a producer. Finding them takes many
     /// steps, so only the first series does that.
-    pub(super) places: OnceCell<Places>,
+    pub(crate) places: OnceCell<Places>,
     /// The programs that have finished a job while those places were found.
-    pub(super) handlers: OnceCell<BTreeSet<usize>>,
+    pub(crate) handlers: OnceCell<BTreeSet<usize>>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
     idle_micros: Cell<Option<i64>>,
 }
 
 impl WorkerProfile {
     /// Records that a series has ended `micros` after its last job, although timers were left.
-    pub(super) fn note_idle_time(&self, micros: i64) {
+    pub(crate) fn note_idle_time(&self, micros: i64) {
         let least = self.idle_micros.get().unwrap_or(micros).min(micros);
         self.idle_micros.set(Some(least));
     }

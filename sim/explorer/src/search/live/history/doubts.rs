@@ -1,23 +1,23 @@
 //! Keeps track of the workers that may not have recovered from a fault.
 //!
 //! A worker is *in doubt* from an outage, a lost connection or the shutdown of another worker, until it
-//! finishes a job that was added later, or is restarted. The module `solo` tests the workers that are
-//! still in doubt.
+//! finishes a job that was added later, or is restarted. A [solo](crate::search::live::catalog::Catalog::solo) tests a worker
+//! that is still in doubt.
 
 use std::collections::BTreeMap;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
 
-/// Why a worker is in doubt.
+/// Why a worker is *in doubt*: it may not have recovered from a fault, and has finished no job since.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Doubt {
+pub(crate) struct Doubt {
     /// The number of jobs that had been added when a fault last put the worker in doubt.
     jobs: u32,
     /// Whether the worker has lost a connection. If not, it is in doubt because another worker has shut down.
-    pub(super) has_lost_connection: bool,
+    pub(crate) has_lost_connection: bool,
     /// How many of the worker's attempts to connect have failed since it came into doubt.
-    pub(super) refusals: u64,
+    pub(crate) refusals: u64,
 }
 
 /// A `LISTEN` whose connection was lost, and that the worker has not repeated.
@@ -28,12 +28,12 @@ struct LostListener {
     waited: Option<i64>,
 }
 
-/// The doubts about the running workers. All maps have the index of a process as their key.
+/// The doubts about the running workers. All maps have the index of a worker as their key.
 #[derive(Debug, Default)]
-pub(super) struct Doubts {
-    pub(super) workers: BTreeMap<usize, Doubt>,
+pub(crate) struct Doubts {
+    pub(crate) workers: BTreeMap<usize, Doubt>,
     /// The index in the path of each worker's latest statement.
-    pub(super) last_statements: BTreeMap<usize, usize>,
+    pub(crate) last_statements: BTreeMap<usize, usize>,
     /// The connection and the channel of each worker's latest `LISTEN`.
     listeners: BTreeMap<usize, (usize, String)>,
     lost_listeners: BTreeMap<usize, LostListener>,
@@ -48,7 +48,7 @@ impl Doubts {
     }
 
     /// Iterates over the workers that are in doubt because they have lost a connection.
-    pub(super) fn disconnected(&self) -> impl Iterator<Item = (&usize, &Doubt)> {
+    pub(crate) fn disconnected(&self) -> impl Iterator<Item = (&usize, &Doubt)> {
         self.workers
             .iter()
             .filter(|(_, doubt)| doubt.has_lost_connection)
@@ -70,6 +70,13 @@ impl Doubts {
                     waited: None,
                 },
             );
+        }
+    }
+
+    /// Records that `count` attempts of a worker to connect have failed.
+    pub(super) fn note_refusals(&mut self, worker: usize, count: u64) {
+        if let Some(doubt) = self.workers.get_mut(&worker) {
+            doubt.refusals += count;
         }
     }
 
@@ -115,14 +122,14 @@ impl Doubts {
     }
 
     /// Returns the workers in doubt, beginning with the one that has sent nothing for the longest time.
-    pub(super) fn suspects(&self) -> Vec<usize> {
+    pub(crate) fn suspects(&self) -> Vec<usize> {
         let mut suspects = Vec::from_iter(self.workers.keys().copied());
         suspects.sort_by_key(|worker| self.last_statements.get(worker));
         suspects
     }
 
     /// Returns whether a worker has not repeated its `LISTEN`, and no episode has waited for that.
-    pub(super) fn awaits_listener(&self) -> bool {
+    pub(crate) fn awaits_listener(&self) -> bool {
         self.lost_listeners
             .values()
             .any(|lost| lost.waited.is_none())
@@ -138,7 +145,7 @@ impl Doubts {
     /// Returns a worker that handles jobs again without having repeated its `LISTEN`, with the channel
     /// and the microseconds that it was given. A former leader that has become a standby handles no
     /// jobs, and need not listen.
-    pub(super) fn polling_listener(&self) -> Option<(usize, &str, i64)> {
+    pub(crate) fn polling_listener(&self) -> Option<(usize, &str, i64)> {
         let mut recovered = self
             .lost_listeners
             .iter()

@@ -7,18 +7,20 @@
 
 /// What has happened since the producer last began to add a job.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Submission {
+pub(crate) struct Submission {
+    /// Whether this is the first attempt to add the job.
+    pub(crate) is_new: bool,
     /// Whether an injected fault has been in effect at some time.
-    pub(super) has_met_fault: bool,
+    pub(crate) has_met_fault: bool,
     /// Whether the producer has committed a change. That includes a statement that has completed
     /// on the server after the producer had stopped waiting for it.
-    pub(super) has_committed: bool,
-    pub(super) has_failed: bool,
+    pub(crate) has_committed: bool,
+    pub(crate) has_failed: bool,
 }
 
 /// The consequence of a failure of the producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Recovery {
+pub(crate) enum Recovery {
     /// No fault can have caused the failure, so the check ends with the producer's error.
     Impossible,
     /// The producer has left nothing in the database, so it adds the same job again.
@@ -31,7 +33,7 @@ pub(super) enum Recovery {
 
 impl Submission {
     /// Returns what must be done about the failure of the producer, or `None` if it has not failed.
-    pub(super) fn recovery(self) -> Option<Recovery> {
+    pub(crate) fn recovery(self) -> Option<Recovery> {
         self.has_failed.then_some(if !self.has_met_fault {
             Recovery::Impossible
         } else if self.has_committed {

@@ -5,9 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How often the same event can be reported and still count as work on a job. An event that is
-/// repeated more often is assumed to be a heartbeat, which a worker reports forever.
-pub(super) const REPETITIONS_MAX: u32 = 8;
+use crate::search::live::history::REPETITIONS_MAX;
 
 /// Counts the events which show that the workers have handled jobs, as opposed to start-up messages
 /// and heartbeats.
@@ -19,7 +17,7 @@ pub(super) struct Evidence {
     /// The workers that have been restarted. They report their start-up events again, which must
     /// not count as work.
     pub(super) restarted: BTreeSet<usize>,
-    /// The [digests](super::places::site) of the events that were reported before the first job
+    /// The digests of the events that were reported before the first job
     /// arrived. These are start-up events.
     early_sites: BTreeSet<u64>,
     /// The texts of the events that do not show work on a job: those that were reported before the

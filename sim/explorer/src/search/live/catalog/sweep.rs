@@ -10,32 +10,21 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use rowlock_model::verdict::Bounds;
 
-use super::places::{Place, PlaceKind, Places};
-use super::plan::{
-    BRIEF_OUTAGE, Fault, Injection, Moment, OutageForm, SETTLING, Wakener, max_delay, max_length,
+use super::{AimedFault, BRIEF_OUTAGE, needs_statement};
+use crate::search::live::history::Strike;
+use crate::search::live::judge::Places;
+use crate::search::live::plan::{
+    Fault, Injection, Moment, OutageForm, Place, PlaceKind, Trigger, Victim, Wakener,
 };
+use crate::search::live::time::{SETTLING, max_delay, max_length};
 
 /// The number of jobs that arrive together in the episode that finds the places.
-pub(super) const BATCH_JOBS: usize = 2;
-
-/// What became of the fault that was planned for an episode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Strike {
-    /// No worker has reached the place of the fault.
-    #[default]
-    Unreached,
-    /// The fault cannot happen at its place. For example, a worker has no session to terminate there.
-    Impossible,
-    /// The fault was injected.
-    Hit,
-    /// The episode cannot be judged, for example because its timers were later than the bounds allow.
-    Discarded,
-}
+pub(crate) const BATCH_JOBS: usize = 2;
 
 /// The faults of a sweep that remain, and the points at which earlier ones have struck.
 #[derive(Debug, Default)]
-pub(super) struct Sweep {
-    remaining: VecDeque<Fault>,
+pub(crate) struct Sweep {
+    remaining: VecDeque<AimedFault>,
     /// The places that an episode has failed to reach, each with the number of jobs for its later
     /// episodes. That is a batch if the failed episode had one job, and one job if it had a batch.
     unreached: BTreeMap<Place, usize>,
@@ -53,7 +42,7 @@ pub(super) struct Sweep {
 /// shows. That is the first write after the handler, or an earlier statement of its transaction that also
 /// follows the handler. For example, of `SELECT finish_job(1)` and `COMMIT`, only the second counts as a
 /// write, but the first already locks the job.
-pub(super) fn acknowledgment(places: &[Place]) -> Option<Place> {
+pub(crate) fn acknowledgment(places: &[Place]) -> Option<Place> {
     let first_statement = |event: usize| {
         let later = places[event..].iter().copied();
         let places = Vec::from_iter(later.filter(|place| place.program == places[event].program));
@@ -82,41 +71,32 @@ impl Sweep {
     /// follow in reverse order, then the handler, the job's other steps and periodic maintenance.
     /// If no write precedes the handler, the sweep begins at the last query before it.
     ///
-    /// An outage or a shutdown also strikes in the wait after each [lead-in](super::places::LeadIns).
+    /// An outage or a shutdown also strikes in the wait after each [lead-in](Places::is_lead_in).
     /// A pause or an outage lasts for up to `longest` microseconds.
-    pub(super) fn new(kind: FaultKind, seen: &Places, longest: i64, has_producer: bool) -> Sweep {
-        // Each way to inject the fault, and whether it follows the step at its place.
-        let ways: &[(Injection, bool)] = match kind {
+    pub(crate) fn new(kind: FaultKind, seen: &Places, longest: i64, has_producer: bool) -> Sweep {
+        use Moment::{After, Before, InFlight, NextWait};
+        const RESTART: Injection = Injection::Outage(OutageForm::RESTART);
+        let ways: &[(Injection, Moment)] = match kind {
             FaultKind::Delay if longest == 0 => &[],
             FaultKind::Delay if has_producer => {
-                &[(Injection::Pause, true), (Injection::SlowReply, true)]
+                &[(Injection::Pause, After), (Injection::SlowReply, InFlight)]
             }
             FaultKind::Delay => &[
-                (Injection::Pause, true),
-                (Injection::Pause, false),
-                (Injection::SlowReply, true),
+                (Injection::Pause, After),
+                (Injection::Pause, Before),
+                (Injection::SlowReply, InFlight),
             ],
-            FaultKind::Crash => &[(Injection::Crash, true)],
+            FaultKind::Crash => &[(Injection::Crash, After)],
             FaultKind::Drop => &[
-                (Injection::Drop(Loss::ReplyLost), false),
-                (Injection::Drop(Loss::NotArrived), false),
+                (Injection::Drop(Loss::ReplyLost), Before),
+                (Injection::Drop(Loss::NotArrived), Before),
             ],
-            FaultKind::Kill => &[(Injection::Kill, false)],
-            FaultKind::Outage => &[
-                (
-                    Injection::Outage(Moment::InFlight, OutageForm::RESTART),
-                    true,
-                ),
-                (
-                    Injection::Outage(Moment::NextWait, OutageForm::RESTART),
-                    true,
-                ),
-                (Injection::Outage(Moment::After, OutageForm::RESTART), true),
-            ],
+            FaultKind::Kill => &[(Injection::Kill(Victim::Sender), Before)],
+            FaultKind::Outage => &[(RESTART, InFlight), (RESTART, NextWait), (RESTART, After)],
             FaultKind::Shutdown => &[
-                (Injection::Shutdown(Moment::NextWait), true),
-                (Injection::Shutdown(Moment::InFlight), true),
-                (Injection::Shutdown(Moment::After), true),
+                (Injection::Shutdown, NextWait),
+                (Injection::Shutdown, InFlight),
+                (Injection::Shutdown, After),
             ],
         };
         let mut sweep = Sweep::default();
@@ -133,13 +113,9 @@ impl Sweep {
             None => places.iter().position(is_write),
         };
         let first = claim.or(handler).map(|at| places[at]);
-        let restart = |place, moment, length| {
-            let fault = Fault::at(
-                place,
-                Injection::Outage(moment, OutageForm::RESTART),
-                length,
-            );
-            (kind == FaultKind::Outage && has_producer).then_some(fault)
+        let restart = |trigger, length| {
+            let aimed = AimedFault::new(trigger, Fault::new(RESTART, length));
+            (kind == FaultKind::Outage && has_producer).then_some(aimed)
         };
         // Outages of idle workers come first, since a queue may lose an interrupted job by design, which
         // ends the sweep. A brief one can stall a worker that would exit during a long one.
@@ -147,9 +123,12 @@ impl Sweep {
         let lengths = [longest]
             .into_iter()
             .chain((brief < longest).then_some(brief));
+        let idle = first.map(|place| Trigger::Idle {
+            program: place.program,
+        });
         sweep
             .remaining
-            .extend(lengths.filter_map(|length| restart(first?, Moment::Idle, length)));
+            .extend(lengths.filter_map(|length| restart(idle?, length)));
         // The idle outages use `OutageForm::nth(0)`.
         let mut outages = usize::from(has_producer);
         let mut places = Vec::from_iter(places.iter().copied().enumerate());
@@ -161,14 +140,14 @@ impl Sweep {
         }
         for (at, place) in places {
             let is_lead_in = Some(at) == claim || seen.is_lead_in(place);
-            for &(mut injection, is_after) in ways {
+            for &(mut injection, moment) in ways {
                 let is_point = match place.kind {
-                    _ if injection.moment() == Some(Moment::NextWait) => is_lead_in,
+                    _ if moment == NextWait => is_lead_in,
                     // An outage after a write is like one in the handler, or at the next statement.
-                    PlaceKind::Write => !matches!(injection, Injection::Outage(Moment::After, _)),
-                    PlaceKind::Event => !injection.needs_statement(),
+                    PlaceKind::Write => (injection, moment) != (RESTART, After),
+                    PlaceKind::Event => !needs_statement(injection, moment),
                     // The handler may then start although its worker is already stopping.
-                    PlaceKind::Read if injection == Injection::Shutdown(Moment::InFlight) => {
+                    PlaceKind::Read if (injection, moment) == (Injection::Shutdown, InFlight) => {
                         is_lead_in
                     }
                     // A query that fetches or locks the job can time out, and still start the handler.
@@ -178,20 +157,19 @@ impl Sweep {
                 if !is_point {
                     continue;
                 }
-                if let Injection::Outage(_, form) = &mut injection {
+                if let Injection::Outage(form) = &mut injection {
                     *form = OutageForm::nth(outages);
                     outages += 1;
                 }
                 let has_late_rival = injection == Injection::Pause && !has_producer;
-                sweep.remaining.push_back(Fault {
-                    is_after,
-                    wakener: if has_late_rival && is_after {
-                        Wakener::SamePlace
-                    } else {
-                        Wakener::Nothing
-                    },
+                let mut fault = Fault::new(injection, longest);
+                if has_late_rival && moment == After {
+                    fault.wakener = Wakener::SamePlace;
+                }
+                sweep.remaining.push_back(AimedFault {
+                    trigger: Trigger::at(place, moment),
+                    fault,
                     has_late_rival,
-                    ..Fault::at(place, injection, longest)
                 });
             }
         }
@@ -202,17 +180,17 @@ impl Sweep {
         for place in first.into_iter().chain(lead_ins) {
             sweep
                 .remaining
-                .extend(restart(place, Moment::NextWait, brief));
+                .extend(restart(Trigger::at(place, NextWait), brief));
         }
         sweep
     }
 
     /// Plans the faults of one kind that keep the [`acknowledgment`] at `place` from the server, and in
-    /// whose episodes a worker [starts late](Fault::has_late_rival).
+    /// whose episodes a worker [starts late](AimedFault::has_late_rival).
     ///
     /// Some queues look for abandoned jobs only when a worker starts, and once in hundreds of polls. Late
     /// timers skip most polls, so the other episodes miss that such a queue repeats a job.
-    pub(super) fn add_late_starts(&mut self, kind: FaultKind, place: Place, bounds: &Bounds) {
+    pub(crate) fn add_late_starts(&mut self, kind: FaultKind, place: Place, bounds: &Bounds) {
         let wait = max_delay(bounds).max(SETTLING);
         let lasting = wait.min(max_length(kind, bounds));
         let of_one_worker = OutageForm {
@@ -225,16 +203,17 @@ impl Sweep {
                 (Injection::Pause, lasting),
             ],
             FaultKind::Drop => &[(Injection::Drop(Loss::NotArrived), wait)],
-            FaultKind::Kill => &[(Injection::Kill, wait)],
-            FaultKind::Outage => &[(Injection::Outage(Moment::Before, of_one_worker), lasting)],
+            FaultKind::Kill => &[(Injection::Kill(Victim::Sender), wait)],
+            FaultKind::Outage => &[(Injection::Outage(of_one_worker), lasting)],
             // A worker starts after these faults anyway.
             FaultKind::Crash | FaultKind::Shutdown => &[],
         };
         let possible = ways.iter().filter(|(_, length)| *length > 0);
         self.remaining
-            .extend(possible.map(|&(injection, length)| Fault {
+            .extend(possible.map(|&(injection, length)| AimedFault {
+                trigger: Trigger::at(place, Moment::Before),
+                fault: Fault::new(injection, length),
                 has_late_rival: true,
-                ..Fault::at(place, injection, length)
             }));
     }
 
@@ -242,10 +221,10 @@ impl Sweep {
     /// single connection. The last query comes first.
     ///
     /// A handler may read on a connection of its own, which no fault at a write breaks.
-    pub(super) fn add_failing_queries(&mut self, kind: FaultKind, seen: &Places) {
+    pub(crate) fn add_failing_queries(&mut self, kind: FaultKind, seen: &Places) {
         let injection = match kind {
             FaultKind::Drop => Injection::Drop(Loss::NotArrived),
-            FaultKind::Kill => Injection::Kill,
+            FaultKind::Kill => Injection::Kill(Victim::Sender),
             FaultKind::Delay | FaultKind::Crash | FaultKind::Outage | FaultKind::Shutdown => return,
         };
         let earlier = &seen.all()[..seen.first_event().unwrap_or(0)];
@@ -253,80 +232,90 @@ impl Sweep {
             .iter()
             .rev()
             .filter(|place| place.kind == PlaceKind::Read);
+        let triggers = queries.map(|place| Trigger::at(*place, Moment::Before));
         self.remaining
-            .extend(queries.map(|place| Fault::at(*place, injection, 0)));
+            .extend(triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, 0))));
     }
 
     /// Removes the faults that remain.
-    pub(super) fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.remaining.clear();
     }
 
     /// Returns the fault for the next episode, or `None` if the sweep is finished.
-    pub(super) fn upcoming(&self) -> Option<Fault> {
+    pub(crate) fn upcoming(&self) -> Option<AimedFault> {
         self.remaining.front().copied()
     }
 
-    /// Returns whether the workers must be tested alone between `fault` and the [upcoming](Self::upcoming)
+    /// Returns whether the workers must be tested alone between `aimed` and the [upcoming](Self::upcoming)
     /// fault. A [failing query](Self::add_failing_queries) may stall a worker, and so may an outage that is
     /// brief or finds the workers idle. A later fault could make that worker exit, and so hide the stall.
-    pub(super) fn needs_solos_after(&self, fault: Fault) -> bool {
-        let may_stall = match fault.injection {
-            Injection::Outage(moment, _) => moment == Moment::Idle || fault.length <= BRIEF_OUTAGE,
-            Injection::Drop(_) | Injection::Kill => fault.place.kind == PlaceKind::Read,
+    pub(crate) fn needs_solos_after(&self, aimed: AimedFault) -> bool {
+        let place = aimed.trigger.place();
+        let may_stall = match aimed.fault.injection {
+            Injection::Outage(_) => place.is_none() || aimed.fault.length <= BRIEF_OUTAGE,
+            Injection::Drop(_) | Injection::Kill(_) => {
+                place.is_some_and(|place| place.kind == PlaceKind::Read)
+            }
             _ => false,
         };
         may_stall && self.upcoming().is_some()
     }
 
-    /// Returns the number of jobs for an episode with `fault`. One job gives the shortest report, but
+    /// Returns the number of jobs for an episode with `aimed`. One job gives the shortest report, but
     /// a worker sends some statements only for a batch, such as `DELETE ... WHERE id IN ($1, $2)`.
     /// A worker that stops during its handler must also take care of the rest of its batch. If an
-    /// episode has not reached the place of `fault`, later ones have a batch instead of one job, or the reverse.
-    pub(super) fn jobs_for(&self, fault: Fault) -> usize {
-        let stops_in_handler = fault.injection == Injection::Shutdown(Moment::NextWait);
+    /// episode has not reached the place of the fault, later ones have a batch instead of one job, or the reverse.
+    pub(crate) fn jobs_for(&self, aimed: AimedFault) -> usize {
+        let stops_in_handler = aimed.fault.injection == Injection::Shutdown
+            && aimed.trigger.moment() == Some(Moment::NextWait);
         let preferred = if stops_in_handler { BATCH_JOBS } else { 1 };
-        *self.unreached.get(&fault.place).unwrap_or(&preferred)
+        let place = aimed.trigger.place();
+        *place
+            .and_then(|place| self.unreached.get(&place))
+            .unwrap_or(&preferred)
     }
 
     /// Records what became of the [upcoming](Self::upcoming) fault, and moves on to the next.
-    pub(super) fn record(&mut self, strike: Strike) {
-        let Some(fault) = self.remaining.pop_front() else {
+    pub(crate) fn record(&mut self, strike: Strike) {
+        let aimed = self.remaining.pop_front();
+        let Some((aimed, place)) = aimed.zip(aimed.and_then(|aimed| aimed.trigger.place())) else {
             return;
         };
         match strike {
-            _ if !fault.injection.is_at_place() => {}
-            Strike::Hit => drop(self.hit.insert(fault.place)),
-            Strike::Unreached if !self.unreached.contains_key(&fault.place) => {
-                let had_batch = self.jobs_for(fault) == BATCH_JOBS;
+            Strike::Hit => drop(self.hit.insert(place)),
+            Strike::Unreached if !self.unreached.contains_key(&place) => {
+                let had_batch = self.jobs_for(aimed) == BATCH_JOBS;
                 self.unreached
-                    .insert(fault.place, if had_batch { 1 } else { BATCH_JOBS });
-                self.remaining.push_back(fault);
+                    .insert(place, if had_batch { 1 } else { BATCH_JOBS });
+                self.remaining.push_back(aimed);
             }
-            Strike::Discarded if self.discarded.insert(fault.place) => {
-                self.remaining.push_back(fault);
-            }
-            Strike::Unreached => drop(self.missed.insert(fault.place)),
+            Strike::Discarded if self.discarded.insert(place) => self.remaining.push_back(aimed),
+            Strike::Unreached => drop(self.missed.insert(place)),
             Strike::Discarded | Strike::Impossible => {}
         }
     }
 
     /// Records that an episode has taken `steps` steps of the budget.
-    pub(super) fn record_cost(&mut self, steps: u64) {
+    pub(crate) fn record_cost(&mut self, steps: u64) {
         self.costs.push(steps);
     }
 
     /// Estimates the number of steps that the remaining faults need, from the episodes so far.
-    pub(super) fn missing_steps(&self) -> u64 {
+    pub(crate) fn missing_steps(&self) -> u64 {
         let average = self.costs.iter().sum::<u64>() / self.costs.len().max(1) as u64;
         self.remaining.len() as u64 * average.max(1)
     }
 
     /// Returns the number of covered points, and the number of all points. A point is covered once each
     /// planned fault that is possible there has struck. A place at which no fault is possible is no point.
-    pub(super) fn coverage(&self) -> (u64, u64) {
+    pub(crate) fn coverage(&self) -> (u64, u64) {
         let mut open = &self.discarded | &self.missed;
-        open.extend(self.remaining.iter().map(|fault| fault.place));
+        open.extend(
+            self.remaining
+                .iter()
+                .filter_map(|aimed| aimed.trigger.place()),
+        );
         let all = &self.hit | &open;
         ((&self.hit - &open).len() as u64, all.len() as u64)
     }
@@ -380,12 +369,17 @@ mod tests {
         seen
     }
 
+    /// Returns the site at which a fault is aimed, or 0 if it strikes idle workers.
+    fn site_of(aimed: AimedFault) -> u64 {
+        aimed.trigger.place().map_or(0, |place| place.site)
+    }
+
     /// Runs a sweep to its end, and returns the sites at which it has aimed its faults.
     fn sites(sweep: &mut Sweep, strike: fn(u64) -> Strike) -> Vec<u64> {
         let mut sites = Vec::new();
-        while let Some(fault) = sweep.upcoming() {
-            sites.push(fault.place.site);
-            sweep.record(strike(fault.place.site));
+        while let Some(aimed) = sweep.upcoming() {
+            sites.push(site_of(aimed));
+            sweep.record(strike(site_of(aimed)));
         }
         sites
     }
@@ -417,7 +411,7 @@ mod tests {
                 sweep
                     .remaining
                     .iter()
-                    .all(|fault| sweep.needs_solos_after(*fault))
+                    .all(|aimed| sweep.needs_solos_after(*aimed))
             );
             assert_eq!(sites(&mut sweep, |_| Strike::Hit), expected);
         }
@@ -474,8 +468,8 @@ mod tests {
     #[test]
     fn a_point_is_not_covered_if_only_one_of_its_faults_has_struck() {
         let mut sweep = sweep(FaultKind::Drop);
-        while let Some(fault) = sweep.upcoming() {
-            sweep.record(match (fault.place.site, fault.injection) {
+        while let Some(aimed) = sweep.upcoming() {
+            sweep.record(match (site_of(aimed), aimed.fault.injection) {
                 (4, Injection::Drop(Loss::NotArrived)) => Strike::Unreached,
                 _ => Strike::Hit,
             });
@@ -486,8 +480,8 @@ mod tests {
     #[test]
     fn a_place_that_one_job_has_not_reached_gets_a_batch() {
         let mut sweep = sweep(FaultKind::Drop);
-        while let Some(fault) = sweep.upcoming() {
-            sweep.record(match (fault.place.site, sweep.jobs_for(fault)) {
+        while let Some(aimed) = sweep.upcoming() {
+            sweep.record(match (site_of(aimed), sweep.jobs_for(aimed)) {
                 (4, 1) => Strike::Unreached,
                 _ => Strike::Hit,
             });
@@ -498,8 +492,8 @@ mod tests {
     #[test]
     fn a_claim_that_a_batch_has_not_reached_gets_one_job() {
         let mut sweep = sweep(FaultKind::Shutdown);
-        while let Some(fault) = sweep.upcoming() {
-            sweep.record(match (fault.place.site, sweep.jobs_for(fault)) {
+        while let Some(aimed) = sweep.upcoming() {
+            sweep.record(match (site_of(aimed), sweep.jobs_for(aimed)) {
                 (2, BATCH_JOBS) => Strike::Unreached,
                 _ => Strike::Hit,
             });
@@ -515,7 +509,7 @@ mod tests {
             let mut sweep = sweep_with_lead_ins(FaultKind::Shutdown, places, lead_ins, true);
             sweep
                 .remaining
-                .retain(|fault| fault.injection.moment() == Some(moment));
+                .retain(|aimed| aimed.trigger.moment() == Some(moment));
             sites(&mut sweep, |_| Strike::Hit)
         };
         let claims_with_query = [Read, Read, Event, Write];
@@ -535,7 +529,7 @@ mod tests {
         let mut sweep = sweep_with_lead_ins(FaultKind::Outage, &places, &[2], true);
         sweep
             .remaining
-            .retain(|fault| fault.injection.is_at_place() && fault.length == BRIEF_OUTAGE);
+            .retain(|aimed| site_of(*aimed) > 0 && aimed.fault.length == BRIEF_OUTAGE);
         assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 2]);
     }
 
@@ -544,62 +538,58 @@ mod tests {
         use PlaceKind::{Event, Read, Write};
         let mut sweep = sweep_with_lead_ins(FaultKind::Outage, &[Read, Write, Event], &[1], true);
         let mut followed = Vec::new();
-        while let Some(fault) = sweep.upcoming() {
+        while let Some(aimed) = sweep.upcoming() {
             sweep.record(Strike::Hit);
-            if sweep.needs_solos_after(fault) {
-                followed.extend(fault.injection.moment());
+            if sweep.needs_solos_after(aimed) {
+                followed.push(aimed.trigger.moment());
             }
         }
-        assert_eq!(followed, [Moment::Idle, Moment::Idle, Moment::NextWait]);
+        assert_eq!(followed, [None, None, Some(Moment::NextWait)]);
     }
 
     #[test]
     fn a_shutdown_in_the_handler_strikes_a_batch() {
         let sweep = sweep(FaultKind::Shutdown);
-        let jobs = sweep.remaining.iter().map(|fault| sweep.jobs_for(*fault));
+        let jobs = sweep.remaining.iter().map(|aimed| sweep.jobs_for(*aimed));
         assert_eq!(Vec::from_iter(jobs), [2, 1, 1, 1, 1, 1]);
     }
 
     #[test]
     fn each_write_and_each_query_before_the_handler_gets_a_slow_reply() {
         let faults = sweep(FaultKind::Delay).remaining.into_iter();
-        let slow = faults.filter(|fault| fault.injection == Injection::SlowReply);
-        assert_eq!(
-            Vec::from_iter(slow.map(|fault| fault.place.site)),
-            [2, 1, 4]
-        );
+        let slow = faults.filter(|aimed| aimed.fault.injection == Injection::SlowReply);
+        assert_eq!(Vec::from_iter(slow.map(site_of)), [2, 1, 4]);
     }
 
     #[test]
     fn outages_and_shutdowns_strike_in_the_handler_and_before_the_reply_to_each_write() {
-        use Moment::{After, Idle, InFlight, NextWait};
+        let [after, in_flight, next_wait] =
+            [Moment::After, Moment::InFlight, Moment::NextWait].map(Some);
         let aims = |kind| {
             let faults = sweep(kind).remaining.into_iter();
-            Vec::from_iter(
-                faults.map(|fault| (fault.place.site, fault.injection.moment().unwrap())),
-            )
+            Vec::from_iter(faults.map(|aimed| (site_of(aimed), aimed.trigger.moment())))
         };
         assert_eq!(
             aims(FaultKind::Outage),
             [
-                (2, Idle),
-                (2, Idle),
-                (2, InFlight),
-                (2, NextWait),
-                (3, After),
-                (4, InFlight),
-                (2, NextWait)
+                (0, None),
+                (0, None),
+                (2, in_flight),
+                (2, next_wait),
+                (3, after),
+                (4, in_flight),
+                (2, next_wait)
             ]
         );
         assert_eq!(
             aims(FaultKind::Shutdown),
             [
-                (2, NextWait),
-                (2, InFlight),
-                (2, After),
-                (3, After),
-                (4, InFlight),
-                (4, After)
+                (2, next_wait),
+                (2, in_flight),
+                (2, after),
+                (3, after),
+                (4, in_flight),
+                (4, after)
             ]
         );
     }

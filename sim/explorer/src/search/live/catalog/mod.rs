@@ -1,0 +1,226 @@
+//! The *catalog*, which makes the plans of all episodes. Each scenario is a function that returns a
+//! [`Plan`], so neither a runner nor the judge knows which scenario it deals with.
+//!
+//! * This file has the plans with a few jobs and one fault, the [race](Catalog::race) and the
+//!   [solo](Catalog::solo).
+//! * `sweep` aims a fault at each point of the workers in turn, and `random` draws plans at random.
+//! * `backlog` lets jobs age before the workers start, and adds enough of them to keep the workers busy.
+//! * `simpler` proposes simpler plans for a run that violates a property.
+
+pub(crate) mod backlog;
+mod random;
+pub(crate) mod simpler;
+pub(crate) mod sweep;
+
+use std::collections::BTreeSet;
+
+use rowlock_model::verdict::Bounds;
+
+use crate::search::live::plan::{
+    Action, Fault, Injection, Moment, Order, Plan, Punctuality, Rule, Settling, Timers, Trigger,
+};
+use crate::search::live::roster::Roster;
+use crate::search::live::sampler::Sampler;
+use crate::search::live::time::{
+    LEAST_LATENESS, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, SHORT_SETTLING, YEAR,
+    allowed_lateness,
+};
+
+/// The length of a quick restart of the database, in microseconds. A worker that exits in a long
+/// outage may survive this one, but without one of its tasks.
+const BRIEF_OUTAGE: i64 = 5 * SECOND;
+
+/// The [gathering](Timers::gathering) of most episodes, in microseconds.
+const GATHERING: i64 = 50 * MILLISECOND;
+
+/// The [gathering](Timers::gathering) with which workers whose polls have drifted apart claim together
+/// again, in microseconds.
+const RACE_GATHERING: i64 = 2 * SECOND;
+
+/// A fault with the point at which it strikes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AimedFault {
+    pub(crate) trigger: Trigger,
+    pub(crate) fault: Fault,
+    /// Whether another worker starts only near the end of the fault's length, even if the fault takes no
+    /// time. A program that exits when it finds a lease taken would otherwise never see that lease expire.
+    /// The same applies to a worker that looks for abandoned jobs only when it starts.
+    has_late_rival: bool,
+}
+
+impl AimedFault {
+    fn new(trigger: Trigger, fault: Fault) -> AimedFault {
+        AimedFault {
+            trigger,
+            fault,
+            has_late_rival: false,
+        }
+    }
+}
+
+/// Makes the plans of one series.
+pub(crate) struct Catalog {
+    roster: Roster,
+    bounds: Bounds,
+    sampler: Sampler,
+    /// See [`Plan::runs_once`].
+    pub(crate) runs_once: bool,
+}
+
+impl Catalog {
+    pub(crate) fn new(roster: Roster, bounds: Bounds, sampler: Sampler) -> Catalog {
+        Catalog {
+            // The first episode shows whether this is so.
+            runs_once: !roster.has_producer(),
+            roster,
+            bounds,
+            sampler,
+        }
+    }
+
+    /// Returns the plan of an episode without a fault, in which `jobs` jobs arrive whenever the workers
+    /// wait. If no process adds jobs, there are none.
+    pub(crate) fn orderly(&mut self, jobs: usize) -> Plan {
+        let seed = self.sampler.seed();
+        self.seeded(seed, jobs)
+    }
+
+    /// Like [`orderly`](Self::orderly), but the plan is the same in every series, and draws no random number.
+    pub(crate) fn fixed(&self, jobs: usize) -> Plan {
+        let mut plan = self.seeded(Sampler::new(0, 0).seed(), jobs);
+        plan.settling.awaits_listeners = false;
+        plan
+    }
+
+    fn seeded(&self, seed: u64, jobs: usize) -> Plan {
+        let jobs = if self.roster.has_producer() { jobs } else { 0 };
+        Plan {
+            seed,
+            order: Order::Orderly,
+            timers: Timers {
+                punctuality: Punctuality::Usual,
+                tolerance: LEAST_LATENESS,
+                gathering: GATHERING,
+            },
+            settling: Settling {
+                // Without a producer, no later episode continues this run.
+                micros: if jobs == 0 {
+                    LONG_SETTLING
+                } else {
+                    SHORT_SETTLING
+                },
+                steps_max: None,
+                ends_at_repetition: false,
+                awaits_listeners: true,
+            },
+            runs_once: self.runs_once,
+            rules: vec![prompt_job(); jobs],
+        }
+    }
+
+    /// Like [`orderly`](Self::orderly), and the workers keep running for `settling` microseconds after
+    /// the last job.
+    pub(crate) fn settling_for(&mut self, jobs: usize, settling: i64) -> Plan {
+        let mut plan = self.orderly(jobs);
+        plan.settling.micros = settling;
+        plan
+    }
+
+    /// Returns the plan in which a batch of jobs arrives before any worker reacts. A worker that listens
+    /// for notifications finds only one job at a time otherwise.
+    pub(crate) fn batch(&mut self) -> Plan {
+        let mut plan = self.settling_for(0, 0);
+        plan.rules = vec![Trigger::WithPreviousJob.then(Action::AddJob); sweep::BATCH_JOBS];
+        plan
+    }
+
+    /// Like [`orderly`](Self::orderly), with a fault.
+    pub(crate) fn faulty(&mut self, jobs: usize, aimed: AimedFault) -> Plan {
+        let mut plan = self.orderly(jobs);
+        self.add_fault(&mut plan, aimed);
+        if plan.has_late_start() {
+            plan.settling.micros = SETTLING;
+        }
+        plan
+    }
+
+    fn add_fault(&self, plan: &mut Plan, aimed: AimedFault) {
+        plan.rules
+            .push(aimed.trigger.then(Action::Inject(aimed.fault)));
+        let place = aimed.trigger.place().filter(|_| aimed.has_late_rival);
+        if let Some(rival) = place.and_then(|place| self.rival(place.program)) {
+            let trigger = Trigger::LateInFault {
+                // A worker that keeps running may take a job over only in its periodic maintenance.
+                lead_max: if self.runs_once { SETTLING } else { YEAR },
+                // An enqueued job takes time to reach the fault.
+                onset: (plan.jobs() > 0).then_some(SETTLING),
+            };
+            plan.rules.push(trigger.then(Action::Start(vec![rival])));
+        }
+    }
+
+    /// Returns the worker that starts late if a fault strikes `program`, whose first instance starts as usual.
+    fn rival(&self, program: usize) -> Option<usize> {
+        let struck = self.roster.instances(program).next()?;
+        // An enqueued job may need the other programs, such as a scheduler, to reach the fault.
+        let may_be_late =
+            |worker| !self.roster.has_producer() || self.roster.program(worker) == program;
+        let mut workers = self.roster.indexes();
+        workers.rfind(|worker| *worker != struck && may_be_late(*worker))
+    }
+
+    /// Returns the plan of a *race*: a short episode without a fault, in which the workers wake up
+    /// together and compete for one job. If `is_strict`, its timers stay within the bounds.
+    ///
+    /// The contract excuses a double claim in an episode with a fault, so the other episodes rarely report one.
+    pub(crate) fn race(&mut self, is_strict: bool) -> Plan {
+        let mut plan = self.settling_for(1, 0);
+        plan.order = Order::Racing;
+        plan.timers.gathering = if is_strict {
+            RACE_GATHERING.min(allowed_lateness(&self.bounds))
+        } else {
+            RACE_GATHERING
+        };
+        plan
+    }
+
+    /// Returns the plan of a *solo*, which tests whether a worker that is [in doubt](super::history::Doubt)
+    /// still takes jobs. As long as another worker does the work, no property shows that it has stopped.
+    ///
+    /// A solo suspends the other workers and adds a job. If the job is still waiting after `patience`
+    /// microseconds, the others crash, which frees the lock of a leader. If the job is then lost, `worker`
+    /// is restarted. It is *stalled* if it takes the job after that, and also in the same run without the faults.
+    ///
+    /// `handlers` are the programs that are known to finish jobs. Any other, such as a scheduler, keeps
+    /// running, since the tested worker may depend on it.
+    pub(crate) fn solo(&self, worker: usize, patience: i64, handlers: &BTreeSet<usize>) -> Plan {
+        let is_other =
+            |other: &usize| *other != worker && handlers.contains(&self.roster.program(*other));
+        let others = Vec::from_iter(self.roster.indexes().filter(is_other));
+        let mut plan = self.fixed(1);
+        // A solo can only report a lost job, and timers fire on time before a job counts as lost.
+        plan.timers.punctuality = Punctuality::Late;
+        plan.rules.extend([
+            Trigger::Now.then(Action::Suspend(others.clone())),
+            Trigger::JobWaiting(patience).then(Action::Crash(others)),
+            Trigger::JobLost { suspect: worker }.then(Action::Crash(vec![worker])),
+        ]);
+        plan
+    }
+}
+
+/// Returns the rule that adds a job as soon as the workers wait.
+fn prompt_job() -> Rule {
+    Trigger::AfterPreviousJob(0).then(Action::AddJob)
+}
+
+/// Returns whether a fault is aimed only at statements, and not at events, if it strikes at this moment.
+fn needs_statement(injection: Injection, moment: Moment) -> bool {
+    match injection {
+        Injection::SlowReply | Injection::SlowStatement | Injection::Drop(_) => true,
+        Injection::Outage(_) | Injection::Shutdown => {
+            matches!(moment, Moment::Before | Moment::InFlight)
+        }
+        Injection::Crash | Injection::Pause | Injection::Kill(_) => false,
+    }
+}

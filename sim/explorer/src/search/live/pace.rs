@@ -1,0 +1,549 @@
+//! The *pace*, which decides what happens when no step is enabled: time passes, or the episode ends.
+//!
+//! Each timer that fires needs a round trip to a program, and a lease can last for hours. Timers
+//! are therefore fired late, as can happen on a busy machine. The longer there has been no
+//! *progress* (a new job, a fault or a new event), the later they fire. A worker that polls every
+//! second then gets through a simulated day in about sixty polls.
+//!
+//! After the last progress, an episode *settles*: the workers keep running for a while, in case
+//! they still have something to do.
+//!
+//! The pace follows the entries of the history, and a runner gives it the rest in a [`Situation`]. All
+//! times are in microseconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rowlock_model::fault::FaultKind;
+
+use super::history::{
+    Ending, Entry, EventRole, LostJob, Position, REPETITIONS_MAX, Record, Summary,
+};
+use super::judge::Judge;
+use super::plan::{Action, Order, PlaceKind, Plan, Punctuality};
+use super::time::{
+    HOUR, LEAST_LATENESS, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, allowed_lateness,
+};
+
+/// The simulated time without a new job, fault or event after which an unfinished job is considered
+/// lost.
+pub(crate) const LOST_AFTER: i64 = 24 * HOUR;
+
+/// The number of further steps, with timers that fire on time, that the workers get before a job is
+/// reported as lost. Until then, timers were fired late to save steps. That is unfair to a worker
+/// that acts only on every n-th poll, or whose job consists of many sleeps.
+pub(crate) const PUNCTUAL_STEPS: usize = 1_000;
+
+/// The number of steps by which each restart of a worker reduces the `PUNCTUAL_STEPS` that remain
+/// before a job is reported as lost. Starting a program takes about as much real time as this many
+/// steps.
+const START_STEPS: usize = 200;
+
+/// How late timers fire when nothing happens, as pairs of a threshold and a divisor. Once the time
+/// without progress exceeds a threshold, timers are late by that time divided by the divisor: by a
+/// quarter of it after 5 seconds, and by a third after 120 seconds.
+const QUIET: [(i64, i64); 2] = [(120 * SECOND, 3), (5 * SECOND, 4)];
+
+/// The factor by which the lateness of timers grows faster once the end conditions show that all jobs
+/// are done. Each round of timers then doubles the time without progress.
+const HASTE: i64 = 3;
+
+/// A count and a delay. Once this many timers of a worker have fired since the last
+/// progress without making it do anything, its further timers fire late by at least this delay.
+const SILENT: (u32, i64) = (5, SECOND);
+
+/// The maximum number of steps for which an episode continues without progress if its end
+/// conditions are met. If they are still unmet after that many, timers may fire later than the
+/// maximum delay allows, in order to reach a distant time. From then on, the only violation that is
+/// reported is a lost job.
+const QUIET_STEPS_MAX: usize = 2_000;
+
+/// The number of steps after which a long wait at the end of an episode is cut down to the usual
+/// `SETTLING`. If the bounds allow timers to be only slightly late, waiting for hours would take
+/// too many steps. This does not apply to the one episode of a series that waits for a day.
+const LONG_SETTLING_STEPS_MAX: usize = 800;
+
+/// How many events of an episode restart the wait at its end. Later events do not extend the
+/// episode, because some workers report new events forever. The first report of a handled job always does.
+const SETTLING_EVENTS_MAX: u32 = 32;
+
+/// The number of steps without progress for which timers fire on time while a worker handles a job
+/// that no fault has affected, if the contract of a job queue is checked. A late heartbeat could
+/// otherwise let the job's lease expire. The same applies to programs that run once.
+const HANDLING_STEPS: usize = 200;
+
+/// The factor by which the intervals grow at which a program is started again if it keeps exiting
+/// without finding work. A start costs far more than a poll.
+const VISIT_GROWTH: i64 = 16;
+
+/// What a runner knows when all workers wait, and the history does not show.
+pub(crate) struct Situation {
+    pub(crate) now: i64,
+    /// The number of steps that the run has taken.
+    pub(crate) steps: usize,
+    /// The number of [steps of the budget](rowlock_model::work) that have been spent.
+    pub(crate) spent: u64,
+    /// The timers and the scheduled starts of the processes that are not paused, each as the index of
+    /// its process and the time at which it is due.
+    pub(crate) timers: Vec<(usize, i64)>,
+    /// Whether the workers could still take steps, but time must pass anyway because they poll
+    /// without sleeping.
+    pub(crate) is_busy: bool,
+    /// The first time at which a rule fires or a fault changes. The episode cannot end before it.
+    pub(crate) scheduled: Option<i64>,
+    /// Whether the producer has not finished adding a job.
+    pub(crate) is_adding: bool,
+    /// Whether a fault of the plan has not struck yet.
+    pub(crate) awaits_fault: bool,
+    /// Whether the outage or the shutdown in progress requires timers to fire on time.
+    pub(crate) needs_punctual_timers: bool,
+}
+
+/// What a runner must do while all workers wait.
+#[derive(Debug)]
+pub(crate) enum Next {
+    /// Advance the clock to `until`. The earliest timer is then `late` by this much.
+    Wait {
+        until: i64,
+        late: i64,
+    },
+    End(Ending),
+}
+
+/// A statement or an event, identified by its digest and its effect.
+pub(crate) type StepKey = (u64, PlaceKind);
+
+/// The state from which the episodes of one run decide how fast time passes and when they end.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    /// Whether a worker has begun to handle a job in a [punctual](Punctuality::Punctual) episode.
+    is_punctual: bool,
+    episode: EpisodePace,
+    lull: Lull,
+}
+
+/// The part of a [`Pace`] that begins anew with each episode.
+#[derive(Debug, Default)]
+struct EpisodePace {
+    /// The time at which the wait at the end of the episode began. A job, a fault or a new event
+    /// restarts that wait.
+    settling_since: i64,
+    /// The steps of the run and the spent steps of the budget when the workers first waited after
+    /// `settling_since`.
+    settling_from: Option<(usize, u64)>,
+    events: u32,
+    /// The highest number of times that any event of this episode has been reported. A value above
+    /// 1 suggests that a job is being retried.
+    repetitions: u32,
+    /// Whether a statement has been added to [`Lull::writers`] since the workers last waited.
+    has_new_writer: bool,
+    /// The point at which the workers first waited after a statement had committed changes for the
+    /// first time since the last progress.
+    ///
+    /// A job can be claimed or abandoned without any event, so the counterexample for a lost job is
+    /// shown up to this point. Heartbeats repeat the same statements, and therefore do not move it.
+    last_change: Option<Position>,
+    /// Whether a worker has reported an event or changed rows.
+    has_worked: bool,
+}
+
+/// The part of a [`Pace`] that concerns the time since the last progress.
+#[derive(Debug, Default)]
+struct Lull {
+    /// The time of the last job, fault or new event.
+    since: i64,
+    /// The point at which the workers first waited. It is also reset when the unmet end condition or
+    /// its description changes.
+    quiet_from: Option<Position>,
+    /// Whether the last timers have fired late because the workers had made no progress.
+    is_late: bool,
+    /// The steps that have been taken while a job was [waiting to be recovered](Pace::awaits_recovery).
+    routine: BTreeSet<StepKey>,
+    /// For each worker, how many of its timers have fired without making it do anything.
+    silent_timers: BTreeMap<usize, u32>,
+    /// The statements that have committed changes, identified as in [`Record::Committed`].
+    writers: BTreeSet<(u64, Option<u64>)>,
+    /// Whether one of `writers` has committed changes more than once, as a heartbeat does.
+    has_periodic_write: bool,
+    /// The number of steps at which the unfinished job is reported as lost. It is set once a
+    /// simulated day has passed.
+    gives_up_at: Option<usize>,
+}
+
+/// Returns by how much the next timer of a process fires late. `quiet` is the time
+/// since the last job, fault or new event, and `silent_timers` is the number of its timers that
+/// have had no effect since then. Firing timers late lets a long idle period pass in few steps.
+fn lateness(quiet: i64, silent_timers: u32) -> i64 {
+    let stage = QUIET.into_iter().find(|(from, _)| quiet > *from);
+    let for_quiet = stage.map_or(0, |(_, part)| quiet / part);
+    let for_silence = if silent_timers >= SILENT.0 {
+        SILENT.1
+    } else {
+        0
+    };
+    for_quiet.max(for_silence)
+}
+
+impl Pace {
+    /// Follows an entry, which `summary` already includes.
+    pub(crate) fn observe(&mut self, entry: &Entry, summary: &Summary) {
+        let now = entry.micros;
+        match &entry.record {
+            Record::Began(_) => {
+                self.episode = EpisodePace::default();
+                self.note_disturbance(now);
+            }
+            Record::JobSent
+            | Record::FaultBegan { .. }
+            | Record::FaultEnded(_)
+            | Record::Acted(Action::Crash(_)) => self.note_disturbance(now),
+            // The new worker needs time to act, and timers that fire on time.
+            Record::Acted(Action::Start(_)) if !summary.plan().runs_once => {
+                self.note_disturbance(now);
+            }
+            Record::Event { line, role, .. } => {
+                if *role == EventRole::Handled {
+                    self.settle_anew(now);
+                }
+                self.note_event(now, summary.count_of(line));
+            }
+            Record::Committed { statement, .. } => {
+                self.episode.has_worked = true;
+                if let Some(statement) = statement {
+                    let is_new = self.lull.writers.insert(*statement);
+                    self.episode.has_new_writer |= is_new;
+                    self.lull.has_periodic_write |= !is_new;
+                }
+            }
+            Record::SilentTimer { worker } => {
+                *self.lull.silent_timers.entry(*worker).or_default() += 1;
+            }
+            Record::Exited {
+                will_restart: true, ..
+            } => {
+                if let Some(steps) = &mut self.lull.gives_up_at {
+                    *steps = steps.saturating_sub(START_STEPS);
+                }
+            }
+            Record::Unmet(_) => self.lull.quiet_from = None,
+            _ => {}
+        }
+    }
+
+    fn note_progress(&mut self, now: i64) {
+        self.lull = Lull {
+            since: now,
+            ..Lull::default()
+        };
+    }
+
+    /// Records that a job has arrived, or that a fault has started or ended.
+    fn note_disturbance(&mut self, now: i64) {
+        self.note_progress(now);
+        self.settle_anew(now);
+    }
+
+    /// Restarts the time for which the workers keep running before the episode ends.
+    fn settle_anew(&mut self, now: i64) {
+        self.episode.settling_since = now;
+        self.episode.settling_from = None;
+    }
+
+    /// Records that a worker has reported an event, whose text has now occurred `count` times. This
+    /// counts as progress, unless the event is a heartbeat.
+    fn note_event(&mut self, now: i64, count: u32) {
+        if count > REPETITIONS_MAX {
+            return;
+        }
+        self.note_progress(now);
+        self.episode.repetitions = self.episode.repetitions.max(count);
+        self.episode.has_worked = true;
+        self.episode.events += 1;
+        if self.episode.events <= SETTLING_EVENTS_MAX {
+            self.settle_anew(now);
+        }
+    }
+
+    /// Records that all workers wait, even if a rule fires before any time passes.
+    pub(crate) fn note_wait(&mut self, summary: &Summary) {
+        self.is_punctual |= summary.plan().is_punctual() && summary.episode.is_handling;
+    }
+
+    /// Returns whether a job is waiting to be recovered after a fault.
+    pub(crate) fn awaits_recovery(summary: &Summary) -> bool {
+        let mut faults = summary.own_faults().iter();
+        summary.episode.unmet.is_some() && faults.any(|injected| !injected.fault.is_delay())
+    }
+
+    /// Returns whether a step must let the other steps go first while a job [awaits its
+    /// recovery](Self::awaits_recovery).
+    ///
+    /// Late timers make every heartbeat look expired. A queue could then take a job back from a worker
+    /// that is alive, which would hide that a fault has left the job stuck. So after late timers, a
+    /// statement with a new effect waits for the routine ones, which include the heartbeats.
+    pub(crate) fn must_yield(&self, step: StepKey) -> bool {
+        self.lull.is_late && !self.lull.routine.contains(&step)
+    }
+
+    /// Records that a step is taken while a job awaits its recovery. Returns whether it is a new write that
+    /// may have overtaken the heartbeat of a disconnected worker.
+    pub(crate) fn note_step_of_recovery(&mut self, step: StepKey, summary: &Summary) -> bool {
+        let may_overtake = self.must_yield(step)
+            && step.1 == PlaceKind::Write
+            && self.lull.has_periodic_write
+            && summary.doubts.disconnected().next().is_some()
+            && summary.ongoing(FaultKind::Outage).is_none();
+        self.lull.routine.insert(step);
+        may_overtake
+    }
+
+    /// Returns the time at which to start a program again that has exited at the time `now` for lack of
+    /// work, as cron would. One such start falls into the last part of another worker's pause.
+    pub(crate) fn next_visit(&self, now: i64, summary: &Summary) -> i64 {
+        let least = if summary.episode.unmet.is_some() {
+            0
+        } else {
+            SETTLING / 2
+        };
+        let due = now + (VISIT_GROWTH * (now - self.lull.since)).clamp(least, LOST_AFTER);
+        let in_pause = summary
+            .ongoing(FaultKind::Delay)
+            .map(|delay| delay.since + delay.fault.length - delay.fault.length / 8);
+        in_pause
+            .filter(|at| *at > now)
+            .map_or(due, |at| at.min(due))
+    }
+
+    /// Decides how far the clock advances, or that the episode is over. `server_timer` returns the first
+    /// time up to its argument at which a timeout or a sleep ends on the server.
+    pub(crate) fn next(
+        &mut self,
+        judge: &Judge,
+        situation: &Situation,
+        server_timer: impl FnOnce(i64) -> Option<i64>,
+    ) -> Next {
+        let summary = judge.summary();
+        let now = situation.now;
+        let here = summary.position(situation.steps, now);
+        let quiet_from = *self.lull.quiet_from.get_or_insert(here);
+        if std::mem::take(&mut self.episode.has_new_writer) && !judge.exceeds_bounds() {
+            self.episode.last_change = Some(here);
+        }
+        let quiet_steps = situation.steps - quiet_from.steps;
+        let quiet = self.quiet_time(summary, now, quiet_steps);
+        let allowed = self.lateness_max(judge, situation, quiet_steps);
+        let timer = self.next_timers(situation, summary.plan(), quiet, allowed);
+        let target = timer.map(|(_, at)| at);
+        let target = target.into_iter().chain(situation.scheduled).min();
+        let target = server_timer(target.unwrap_or(now + LOST_AFTER)).or(target);
+        let until = match (situation.scheduled, target) {
+            (Some(_), Some(until)) => until,
+            _ => match self.continue_until(judge, situation, target, quiet_from) {
+                Ok(until) => until,
+                Err(ending) => return Next::End(ending),
+            },
+        };
+        let late = timer.map_or(0, |(first, _)| until - first);
+        self.lull.is_late = lateness(quiet, 0).min(late) > LEAST_LATENESS;
+        Next::Wait { until, late }
+    }
+
+    /// Returns the time without progress from which the [`lateness`] of the next timers follows.
+    fn quiet_time(&self, summary: &Summary, now: i64, quiet_steps: usize) -> i64 {
+        let is_unmet = summary.episode.unmet.is_some();
+        let has_delay = summary.ongoing(FaultKind::Delay).is_some();
+        // Late heartbeats can make a long job lose its lease. Once a job is being retried, timers
+        // therefore fire on time, so that the lateness does not use up all of its attempts.
+        let is_retrying = self.episode.repetitions > 1 + u32::from(has_delay)
+            && is_unmet
+            && !self.is_long_quiet(summary.plan(), quiet_steps);
+        let is_done = summary.episode.has_completed
+            && !is_unmet
+            && !has_delay
+            && summary.ongoing(FaultKind::Outage).is_none();
+        if self.lull.gives_up_at.is_some() || is_retrying {
+            0
+        } else if is_done {
+            (now - self.lull.since) * HASTE
+        } else {
+            now - self.lull.since
+        }
+    }
+
+    /// Returns `target`, the time of the next timer, if the episode goes on until then. `quiet_from` is the
+    /// point since which nothing has happened.
+    ///
+    /// # Errors
+    /// Returns the ending if the episode is over instead.
+    fn continue_until(
+        &mut self,
+        judge: &Judge,
+        situation: &Situation,
+        target: Option<i64>,
+        quiet_from: Position,
+    ) -> Result<i64, Ending> {
+        let summary = judge.summary();
+        let has_waited = situation.now - self.lull.since >= LOST_AFTER;
+        if situation.is_adding {
+            return target.filter(|_| !has_waited).ok_or(Ending::Blocked);
+        }
+        if let Some(property) = summary.unmet_condition() {
+            let gives_up_at = &mut self.lull.gives_up_at;
+            if has_waited {
+                gives_up_at.get_or_insert(situation.steps + PUNCTUAL_STEPS);
+            }
+            let has_hope = gives_up_at.is_none_or(|at| situation.steps < at);
+            let change = self.episode.last_change;
+            let change = change.filter(|at| at.steps > quiet_from.steps);
+            return target.filter(|_| has_hope).ok_or_else(|| {
+                Ending::Lost(LostJob {
+                    property: property.clone(),
+                    since: change.unwrap_or(quiet_from),
+                })
+            });
+        }
+        let plan = summary.plan();
+        let awaits_listener = plan.settling.awaits_listeners && summary.doubts.awaits_listener();
+        let settling = self.settling(judge, situation, awaits_listener);
+        let is_long_quiet = self.is_long_quiet(plan, situation.steps - quiet_from.steps);
+        let since = self.episode.settling_since;
+        let idle = target.map(|at| at - since);
+        let target = target.filter(|at| !is_long_quiet && *at <= since + settling);
+        target.ok_or_else(|| Ending::Settled {
+            idle,
+            listener_wait: awaits_listener.then(|| idle.unwrap_or(settling).min(LONG_SETTLING)),
+        })
+    }
+
+    /// Returns for how long the workers keep running once the end conditions are met.
+    fn settling(&mut self, judge: &Judge, situation: &Situation, awaits_listener: bool) -> i64 {
+        let summary = judge.summary();
+        let plan = summary.plan();
+        let has_no_job = judge.roster().has_producer() && plan.jobs() == 0;
+        let least = match (summary.episode.has_completed, self.episode.has_worked) {
+            _ if plan.runs_once || awaits_listener => LONG_SETTLING,
+            _ if has_no_job => 0,
+            (true, _) if !situation.awaits_fault => 0,
+            (true, _) | (false, true) => SETTLING,
+            (false, false) => LONG_SETTLING,
+        };
+        let settling = plan.settling.micros.max(least);
+        let steps_max = if settling > LONG_SETTLING {
+            QUIET_STEPS_MAX
+        } else {
+            LONG_SETTLING_STEPS_MAX
+        };
+        let from = &mut self.episode.settling_from;
+        let (first_step, spent) = *from.get_or_insert((situation.steps, situation.spent));
+        let is_too_long = situation.steps - first_step > steps_max + self.punctual_steps(plan);
+        let is_too_costly = !plan.is_punctual()
+            && plan
+                .settling
+                .steps_max
+                .is_some_and(|limit| situation.spent - spent > limit);
+        let is_shown = plan.settling.ends_at_repetition && judge.first_repetition().is_some();
+        if is_too_long || is_too_costly || is_shown {
+            settling.min(SETTLING)
+        } else {
+            settling
+        }
+    }
+
+    /// Returns for how many steps without progress the plan requires timers to fire on time.
+    fn punctual_steps(&self, plan: &Plan) -> usize {
+        usize::from(plan.is_punctual() && self.is_punctual) * QUIET_STEPS_MAX
+    }
+
+    /// Returns whether the workers have had all the steps without progress that they may have.
+    fn is_long_quiet(&self, plan: &Plan, quiet_steps: usize) -> bool {
+        quiet_steps > QUIET_STEPS_MAX + self.punctual_steps(plan)
+    }
+
+    /// Returns by how much the next timers may fire late, after `quiet_steps` steps
+    /// without progress. The result exceeds the maximum delay if the episode has to reach a distant
+    /// time: to see whether an unfinished job is lost, or whether a finished one is repeated.
+    fn lateness_max(&self, judge: &Judge, situation: &Situation, quiet_steps: usize) -> i64 {
+        let summary = judge.summary();
+        let plan = summary.plan();
+        let allowed = allowed_lateness(judge.bounds());
+        let has_contract = judge.roster().has_contract;
+        let is_unmet = summary.episode.unmet.is_some();
+        let is_handling =
+            has_contract && is_unmet && summary.episode.is_handling && !judge.excuses_all_jobs();
+        let awaits_job = is_unmet && self.is_long_quiet(plan, quiet_steps);
+        let awaits_repetition = has_contract
+            && !is_unmet
+            && plan.settling.micros > LONG_SETTLING
+            && quiet_steps > HANDLING_STEPS;
+        match plan.timers.punctuality {
+            Punctuality::Late => return HOUR,
+            Punctuality::Exact if is_handling => return 0,
+            Punctuality::Usual | Punctuality::Punctual | Punctuality::Exact => {}
+        }
+        // The search lets the timers of such programs fire on time, and both stages must agree.
+        if plan.runs_once && quiet_steps < HANDLING_STEPS {
+            0
+        } else if quiet_steps < self.punctual_steps(plan)
+            || situation.needs_punctual_timers
+            || (is_handling && quiet_steps < HANDLING_STEPS)
+        {
+            plan.timers.tolerance
+        } else if summary.ongoing(FaultKind::Delay).is_none() && (awaits_job || awaits_repetition) {
+            allowed.max(HOUR)
+        } else if plan.order == Order::Racing && !summary.episode.is_handling {
+            // Idle workers can poll at the same moment without any fault, however their polls are spaced now.
+            allowed.max(plan.timers.gathering)
+        } else {
+            allowed
+        }
+    }
+
+    /// Returns two times: when the earliest timer of any worker is due, and the possibly later time
+    /// to which the clock should advance. All timers that are due by the second time fire together.
+    /// Returns `None` if there is no timer.
+    ///
+    /// `quiet` is the time since the last progress, and timers fire later as it grows, but by at
+    /// most `allowed`.
+    fn next_timers(
+        &self,
+        situation: &Situation,
+        plan: &Plan,
+        quiet: i64,
+        allowed: i64,
+    ) -> Option<(i64, i64)> {
+        let Situation { now, is_busy, .. } = *situation;
+        let mut timers = situation.timers.clone();
+        // A timer that is more than two days away is treated as an endless wait. One that is
+        // already due cannot fire at present, so advancing the clock does not help it.
+        timers.retain(|(_, due)| (1..=2 * LOST_AFTER).contains(&(due - now)));
+        timers.extend(is_busy.then_some((0, now + MILLISECOND)));
+        let first = timers.iter().map(|(_, due)| *due).min()?;
+        let late = |(process, due): &(usize, i64)| {
+            let silent_timers = self.lull.silent_timers.get(process).map_or(0, |n| *n);
+            due + lateness(quiet, if is_busy { SILENT.0 } else { silent_timers })
+        };
+        let earliest = timers.iter().map(late).min()?.min(first + allowed);
+        let latest = (earliest + plan.timers.gathering).min(first + allowed);
+        let gathered = timers
+            .iter()
+            .map(|(_, due)| *due)
+            .filter(|due| *due <= latest);
+        Some((first, gathered.fold(earliest, i64::max)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_that_polls_every_second_passes_a_day_in_about_sixty_rounds() {
+        let mut quiet = 0;
+        let mut rounds = 0;
+        while quiet < LOST_AFTER {
+            quiet += SECOND + lateness(quiet, 0).min(HOUR);
+            rounds += 1;
+        }
+        assert!((45..70).contains(&rounds), "{rounds}");
+        assert_eq!(lateness(SECOND, SILENT.0 - 1), 0);
+    }
+}

@@ -1,0 +1,21 @@
+//! Decides which episodes a *series* has, has a [runner](Runner) execute them, and acts on their judgments.
+//!
+//! * `state` has what the other parts share.
+//! * `runs` begins runs, plays episodes, and makes the control runs that the judge asks for.
+//! * `sequence` lists the episodes of a series. `solos` and `backlogs` add those that depend on earlier results.
+//! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
+//! * `profile` passes the places from the first series to the later ones.
+
+mod backlogs;
+mod profile;
+mod runs;
+mod saved;
+mod sequence;
+mod shrink;
+mod solos;
+mod state;
+
+pub use self::profile::WorkerProfile;
+pub use self::saved::SavedEpisodes;
+pub use self::state::Series;
+pub(crate) use self::state::{Gaps, Halt, SeriesRun};

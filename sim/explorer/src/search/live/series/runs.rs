@@ -1,0 +1,166 @@
+//! Begins runs, plays episodes, and acts on their judgments.
+
+use rowlock_model::fault::Repetition;
+use rowlock_model::work;
+
+use super::state::{Failure, Halt, SeriesRun};
+use crate::error::ExploreError;
+use crate::progress::Progress;
+use crate::search::live::history::{Ending, Record, Strike};
+use crate::search::live::judge::{ControlResult, Finding, Judgment, Unknown};
+use crate::search::live::plan::{Order, Plan, Punctuality};
+use crate::search::live::runner::Runner;
+use crate::search::live::story::{self, KeySteps};
+use crate::search::live::time::FINAL_SETTLING;
+
+impl<R: Runner> SeriesRun<'_, R> {
+    /// Runs one more episode of the current run.
+    pub(super) fn episode(&mut self, plan: &Plan) -> Result<Judgment, ExploreError> {
+        debug_assert_eq!(plan.validate(), Ok(()));
+        self.runner.run_episode(plan, &mut self.judge)?;
+        self.strike = self.judge.summary().episode.strike;
+        Ok(self.judge.judgment())
+    }
+
+    /// Begins a new run from the setup, and runs an episode for each of `plans`. Returns the judgment of
+    /// the first that does not pass.
+    pub(super) fn rerun(&mut self, plans: &[Plan]) -> Result<Judgment, ExploreError> {
+        self.judge.end_run();
+        self.runner.restart(self.next_run, &mut self.judge)?;
+        self.next_run = self.next_run.saturating_add(1);
+        let mut judgment = self.judge.judgment();
+        for plan in plans {
+            if let Judgment::Passed = judgment {
+                judgment = self.episode(plan)?;
+            }
+        }
+        Ok(judgment)
+    }
+
+    /// Acts on the judgment of the latest episode. This is the only place that makes a control run.
+    ///
+    /// # Errors
+    /// Returns the failure or the reason if the episode has not passed.
+    pub(super) fn resolve(&mut self, judgment: Judgment) -> Result<(), Halt> {
+        let (control, finding) = match judgment {
+            Judgment::Passed => return Ok(()),
+            Judgment::Unknown(Unknown::BrokenProducer(reason)) => {
+                let name = self.judge.roster().producer.as_deref().unwrap_or_default();
+                let message = format!("a job could not be added: {name}: {reason}");
+                return Err(ExploreError::Setup(message).into());
+            }
+            Judgment::Unknown(reason) => return Err(Halt::Unknown(reason)),
+            Judgment::Violated(finding) => return Err(Halt::Failed(self.failure(finding))),
+            Judgment::NeedsControl(control, finding) => (control, finding),
+        };
+        let mut failure = self.failure(finding);
+        let original = failure.history.summary();
+        if control.repeats_start() {
+            self.runner.forget();
+            self.next_run = original.number;
+        }
+        let result = self.rerun(&control.apply(&original.plans))?;
+        match control.conclude(failure.finding, result, work::is_exhausted()) {
+            ControlResult::Confirmed(finding) => {
+                failure.finding = finding;
+                Err(Halt::Failed(failure))
+            }
+            ControlResult::Delayed => {
+                self.judge.add_late_repetition();
+                Ok(())
+            }
+            ControlResult::Replaced(judgment) => self.resolve(judgment),
+        }
+    }
+
+    /// Ends the current run, and keeps it as the evidence for `finding`.
+    fn failure(&mut self, finding: Box<Finding>) -> Box<Failure> {
+        Box::new(Failure {
+            steps: self.runner.steps()[..finding.end.steps].to_vec(),
+            history: self.judge.end_run(),
+            finding,
+        })
+    }
+
+    /// Runs the next episode of the series, and counts it in the row of its fault.
+    pub(super) fn play(&mut self, mut plan: Plan) -> Result<(), Halt> {
+        // A race looks only for a repeated job, which counts even after timers that were too late.
+        let is_spoiled = self.judge.exceeds_bounds() && plan.order != Order::Racing;
+        if !self.is_open || !self.has_producer() || is_spoiled || plan.begins_run() {
+            self.test_workers_alone()?;
+            self.runner.forget();
+            let judgment = self.rerun(&[])?;
+            self.resolve(judgment)?;
+        }
+        // Late timers have repeated a job in this run before, and would do so again.
+        let last = self.judge.summary().plans.last();
+        if last.is_some_and(Plan::is_punctual) {
+            plan.timers.punctuality = Punctuality::Punctual;
+        }
+        self.begun += 1;
+        let judgment = self.episode(&plan)?;
+        if plan.settling.micros == FINAL_SETTLING && self.judge.first_repetition().is_none() {
+            self.gaps.idle_micros = self.idle_micros(&judgment);
+        }
+        let faults = self.judge.summary().own_faults();
+        let row = faults.last().map(|injected| injected.fault.kind());
+        let result = self.resolve(judgment);
+        self.is_open = matches!(result, Ok(()) | Err(Halt::Failed(_)));
+        if self.is_open {
+            self.judge.tally.count_episode(row);
+        } else {
+            self.strike = Strike::Discarded;
+        }
+        match result {
+            Err(Halt::Unknown(Unknown::Discarded(property))) => {
+                self.gaps.discarded = Some(property);
+            }
+            Err(Halt::Unknown(Unknown::JobInDoubt)) => self.gaps.jobs_in_doubt += 1,
+            result => result?,
+        }
+        let report = Progress {
+            transitions: self.judge.tally.steps,
+            executions: self.begun,
+            ..Progress::default()
+        };
+        let reason = (self.progress)(&report).break_value();
+        reason.map_or(Ok(()), |reason| Err(Halt::Stopped(reason)))
+    }
+
+    /// Returns for how long the workers are [known to stay idle](super::state::Gaps::idle_micros) at the end of
+    /// the episode with this judgment.
+    fn idle_micros(&self, judgment: &Judgment) -> Option<i64> {
+        let last = self.judge.history().entries().last();
+        match (judgment, last.map(|entry| &entry.record)) {
+            (Judgment::Passed, Some(Record::Ended(Ending::Settled { idle, .. }))) => *idle,
+            (Judgment::Passed, _) => None,
+            // A discarded episode has shown nothing about any deadline.
+            _ => Some(0),
+        }
+    }
+
+    /// Ends the current run. If it has a tolerated repetition, the run up to the first one is kept as the
+    /// example for the row of the series.
+    pub(super) fn keep_repetition(&mut self) -> Result<(), ExploreError> {
+        let first_repetition = self.judge.first_repetition();
+        let history = self.judge.end_run();
+        self.is_open = false;
+        let Some(steps) = first_repetition else {
+            return Ok(());
+        };
+        let path = self.runner.steps()[..steps].to_vec();
+        let mut example = self.runner.replay(&path, 0)?;
+        let injected = history.summary().faults.iter();
+        let last_fault = injected.map(|fault| fault.after.unwrap_or(fault.step));
+        example
+            .relevant_events
+            .extend(last_fault.filter(|at| *at < steps).max());
+        story::highlight(&mut example, &KeySteps::default());
+        let row = self.judge.tally.faults.row(self.series.fault);
+        row.add_repetition(Repetition {
+            pause_ms: None,
+            example: Some(Box::new(example)),
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,164 @@
+//! Repeats the episodes of a counterexample in a later check.
+//!
+//! The steps of a counterexample do not suffice for that. Those of a lost job, for example, end when
+//! its worker crashes, and a corrected worker takes the same steps before it recovers the job. The
+//! *plans* of the episodes are therefore saved. They lead an unchanged program through the same steps,
+//! and the run is then judged like any other episode.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::state::{Failure, Halt, Series, SeriesRun};
+use crate::search::live::judge::{Judgment, Unknown};
+use crate::search::live::plan::{Fault, Plan};
+use crate::search::live::runner::Runner;
+use crate::search::live::time::FINAL_SETTLING;
+
+/// The episodes that lead from the setup to a violation. Its text is one line of JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct SavedEpisodes {
+    seed: u64,
+    series: u32,
+    /// The number of the episode in which the violation was first found.
+    found_in: u64,
+    /// The number of the run, which determines the clock and the random numbers of the programs.
+    run: u32,
+    /// Whether a fault is known to be necessary for the violation.
+    needs_fault: bool,
+    plans: Vec<Plan>,
+}
+
+impl SavedEpisodes {
+    pub(crate) fn of(failure: &Failure, series: Series, found_in: u64) -> SavedEpisodes {
+        let summary = failure.history.summary();
+        let mut plans = summary.plans.clone();
+        // The same steps can cost more in a replay, which must not end the episode before its violation.
+        if let Some(last) = plans.last_mut() {
+            last.settling.steps_max = None;
+        }
+        SavedEpisodes {
+            seed: series.seed,
+            series: series.number,
+            found_in,
+            run: summary.number,
+            needs_fault: failure.finding.needs_fault,
+            plans,
+        }
+    }
+
+    fn validate(&self) -> Result<(), &'static str> {
+        if self.plans.iter().rev().skip(1).any(Plan::ends_run) {
+            return Err("no episode can follow one with the action `end`");
+        }
+        self.plans.iter().try_for_each(Plan::validate)
+    }
+
+    /// Returns the series whose seed and number the programs need in order to repeat their behavior.
+    pub fn series(&self) -> Series {
+        Series {
+            seed: self.seed,
+            number: self.series,
+            fault: self.plans.iter().find_map(Plan::fault).map(Fault::kind),
+            is_sweep: false,
+            steps: 0,
+            shrinking_steps: 0,
+        }
+    }
+}
+
+impl fmt::Display for SavedEpisodes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
+    }
+}
+
+/// Fails with a message for the user if the text is not what this version writes.
+impl FromStr for SavedEpisodes {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<SavedEpisodes, String> {
+        let saved = serde_json::from_str::<SavedEpisodes>(text).map_err(|error| error.to_string());
+        let valid = saved.and_then(|saved| saved.validate().map(|()| saved).map_err(str::to_owned));
+        valid.map_err(|error| {
+            format!(
+                "the episodes were saved by another version of Rowlock, or have been edited \
+                 ({error}); run the check without this file to save them again"
+            )
+        })
+    }
+}
+
+impl<R: Runner> SeriesRun<'_, R> {
+    /// Runs the `saved` episodes, and subjects a failure to the same controls as in a series.
+    ///
+    /// # Errors
+    /// Returns the failure, or the reason why the episodes cannot be judged.
+    pub(crate) fn repeat(&mut self, saved: &SavedEpisodes) -> Result<(), Halt> {
+        let inconclusive = |reason: &str| Err(Halt::Stopped(reason.to_owned()));
+        let workers = &self.judge.roster().workers;
+        let mut named = saved.plans.iter().flat_map(Plan::workers);
+        if named.any(|worker| !workers.contains_key(&worker)) {
+            return inconclusive("it is for more workers than this check has");
+        }
+        if let Some(faulty) = saved.plans.iter().find(|plan| plan.fault().is_some()) {
+            let have_exited = self.observe_exits()?;
+            if faulty.runs_once && !have_exited {
+                return inconclusive("it is for programs that exit, and these do not");
+            }
+        }
+        self.next_run = saved.run;
+        self.judge.tally.counts.episodes = saved.found_in;
+        let judgment = self.rerun(&saved.plans)?;
+        let has_passed = matches!(judgment, Judgment::Passed);
+        match self.resolve(judgment) {
+            Ok(()) if !has_passed => {
+                inconclusive("a job is handled twice, but possibly only because timers fire late")
+            }
+            Err(Halt::Failed(mut failure)) => {
+                failure.finding.needs_fault = saved.needs_fault;
+                Err(Halt::Failed(failure))
+            }
+            Err(Halt::Unknown(Unknown::Discarded(_) | Unknown::JobInDoubt)) => {
+                inconclusive("its episode is inconclusive")
+            }
+            Err(Halt::Unknown(Unknown::FailsAlone(_) | Unknown::LostAlone(_))) => inconclusive(
+                "a property fails when one worker runs alone, possibly for another reason",
+            ),
+            result => result,
+        }
+    }
+
+    /// Runs an episode without a fault, as every series does first, and returns whether all programs
+    /// have exited in it. Unless a program is known to exit by itself, its exit after a fault is taken
+    /// for a crash.
+    fn observe_exits(&mut self) -> Result<bool, Halt> {
+        let mut plan = self.catalog.fixed(1);
+        if !self.has_producer() {
+            plan.settling.micros = FINAL_SETTLING;
+        }
+        let judgment = self.rerun(&[plan])?;
+        if matches!(&judgment, Judgment::Unknown(reason)
+            if reason.is_unfinished() || matches!(reason, Unknown::BrokenProducer(_)))
+        {
+            self.resolve(judgment)?;
+        }
+        let have_exited = self.runner.have_all_exited();
+        self.runner.forget();
+        Ok(have_exited)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_episodes_of_an_earlier_version_get_advice() {
+        let text = "seed=1 series=2 found-in=3 deployment=0 needs-fault=true handlers=0";
+        let error = text.parse::<SavedEpisodes>().unwrap_err();
+        assert!(error.contains("another version of Rowlock"), "{error}");
+    }
+}

@@ -1,0 +1,124 @@
+//! The parameters and the state of a series, and the reasons for which it ends early.
+
+use rowlock_model::Property;
+use rowlock_model::fault::FaultKind;
+use rowlock_model::note::Note;
+use rowlock_model::schedule::Choice;
+
+use super::profile::WorkerProfile;
+use crate::error::ExploreError;
+use crate::progress::OnProgress;
+use crate::search::live::catalog::Catalog;
+use crate::search::live::history::{History, Strike};
+use crate::search::live::judge::{Finding, Judge, Unknown};
+use crate::search::live::runner::Runner;
+use crate::search::live::sampler::Sampler;
+
+/// An independent part of a check of programs. It is a sequence of random
+/// *episodes*, each of which consists of a few jobs and at most one fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Series {
+    /// The seed of the check.
+    pub seed: u64,
+    /// The number that distinguishes this series from the others of the same check. Together with
+    /// the seed, it determines the random choices.
+    pub number: u32,
+    /// The kind of all faults of the series, or `None` for a series without faults.
+    pub fault: Option<FaultKind>,
+    /// Whether the faults are aimed at each write and event in turn, instead of at random.
+    pub is_sweep: bool,
+    /// The number of [steps](rowlock_model::work) after which the series comes to its end. The episode that
+    /// is under way and the final one use further steps, which only the thread's
+    /// [`Allowance`](rowlock_model::work::Allowance) limits.
+    pub steps: u64,
+    /// The number of steps that may be used to shrink a counterexample.
+    pub shrinking_steps: u64,
+}
+
+/// A run that violates a property.
+pub(crate) struct Failure {
+    pub(crate) finding: Box<Finding>,
+    /// The whole history, which for a lost job goes on after the last of `steps`.
+    pub(crate) history: History,
+    /// The steps of the counterexample.
+    pub(crate) steps: Vec<Choice>,
+}
+
+/// Why a series does not go on.
+pub(crate) enum Halt {
+    Failed(Box<Failure>),
+    Unknown(Unknown),
+    /// The result is incomplete, for this reason.
+    Stopped(String),
+    Error(Box<ExploreError>),
+}
+
+impl From<ExploreError> for Halt {
+    fn from(error: ExploreError) -> Halt {
+        Halt::Error(Box::new(error))
+    }
+}
+
+/// What the episodes of a series have left unchecked.
+#[derive(Debug, Default)]
+pub(crate) struct Gaps {
+    /// The property of the latest [discarded](Unknown::Discarded) episode.
+    pub(crate) discarded: Option<Property>,
+    /// The number of episodes that were not counted because of a [job in doubt](Unknown::JobInDoubt).
+    pub(crate) jobs_in_doubt: u64,
+    /// A kind of fault after which a solo has [lost its job](Unknown::LostAlone).
+    pub(crate) suspected_fault: Option<FaultKind>,
+    /// What the episodes with a backlog have not covered.
+    pub(crate) backlog_notes: Vec<Note>,
+    /// For how long the workers are known to stay idle after their last job in the episode that waits the
+    /// longest, in microseconds. It is `None` if no timer was left.
+    pub(crate) idle_micros: Option<i64>,
+}
+
+/// The state of a running series.
+pub(crate) struct SeriesRun<'a, R> {
+    pub(crate) series: Series,
+    pub(crate) runner: R,
+    pub(crate) judge: Judge,
+    pub(crate) gaps: Gaps,
+    /// The number of episodes that have been [played](Self::play).
+    pub(crate) begun: u64,
+    pub(super) catalog: Catalog,
+    pub(super) profile: &'a WorkerProfile,
+    pub(super) progress: &'a mut OnProgress<'a>,
+    /// The number of the next run.
+    pub(super) next_run: u32,
+    /// Whether the next episode may continue the current run.
+    pub(super) is_open: bool,
+    /// What became of the fault of the latest episode.
+    pub(super) strike: Strike,
+}
+
+impl<'a, R: Runner> SeriesRun<'a, R> {
+    pub(crate) fn new(
+        series: Series,
+        runner: R,
+        judge: Judge,
+        profile: &'a WorkerProfile,
+        progress: &'a mut OnProgress<'a>,
+    ) -> SeriesRun<'a, R> {
+        let sampler = Sampler::new(series.seed, series.number.into());
+        SeriesRun {
+            series,
+            runner,
+            catalog: Catalog::new(judge.roster().clone(), judge.bounds().clone(), sampler),
+            judge,
+            gaps: Gaps::default(),
+            begun: 0,
+            profile,
+            progress,
+            next_run: 0,
+            is_open: false,
+            strike: Strike::default(),
+        }
+    }
+
+    pub(super) fn has_producer(&self) -> bool {
+        self.judge.roster().has_producer()
+    }
+}

@@ -1,0 +1,162 @@
+//! Injects a fault, and ends a delay.
+
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::schedule::{Choice, ProcessId, SessionId};
+
+use super::state::{Delay, Episode, Stop, Target};
+use crate::search::live::history::Record;
+use crate::search::live::plan::{Fault, Injection, Trigger, Victim, Wakener};
+use crate::search::live::time::MILLISECOND;
+use crate::state::trie::Action;
+
+impl Episode<'_> {
+    /// Returns whether a fault can strike `target` at its step.
+    pub(super) fn is_possible(&self, fault: Fault, target: Target) -> bool {
+        let worker = target.worker;
+        match fault.injection {
+            Injection::Crash | Injection::Shutdown => self.global.config.actors[worker].may_crash,
+            Injection::Pause | Injection::Outage(_) => true,
+            Injection::SlowReply => self.hold_step(worker).is_some(),
+            Injection::SlowStatement | Injection::Drop(_) => target
+                .connection
+                .is_some_and(|at| self.global.is_connected(at)),
+            Injection::Kill(_) => !self.sessions_in_use(target).is_empty(),
+        }
+    }
+
+    /// Draws the worker that a fault strikes if no worker has caused its trigger.
+    pub(super) fn draw_target(&mut self, trigger: Trigger, fault: Fault) -> Option<Target> {
+        let mut candidates = Vec::from_iter(self.workers().into_iter().map(Target::waiting));
+        candidates.retain(|target| {
+            let is_other_program = matches!(
+                trigger,
+                Trigger::Idle { program } if program != self.program(target.worker)
+            );
+            !is_other_program
+                && self.is_possible(fault, *target)
+                && self.awaits_input(target.worker)
+        });
+        self.sampler.pick(&candidates)
+    }
+
+    /// Returns the sessions on which a worker depends at its step: the connection of that step, and those
+    /// that listen for notifications or hold a transaction or a lock, such as an idle session that guards
+    /// the current job.
+    fn sessions_in_use(&self, target: Target) -> Vec<SessionId> {
+        let global = &*self.global;
+        let worker = target.worker;
+        let holds_resources = |at| !global.db.held_resources(global.server_id(at)).is_empty();
+        let listens = |at| {
+            global.node(worker).pending.iter().any(|pending| {
+                matches!(pending.action, Action::Notified(local) if global.find_connection(worker, local) == at)
+            })
+        };
+        self.open_connections(worker)
+            .filter(|at| target.connection == Some(*at) || listens(*at) || holds_resources(*at))
+            .map(|at| SessionId(at as u8))
+            .collect()
+    }
+
+    /// Lets a fault strike `target`, unless that has become impossible since the trigger.
+    pub(super) fn inject(
+        &mut self,
+        trigger: Trigger,
+        fault: Fault,
+        target: Target,
+    ) -> Result<(), Stop> {
+        let worker = target.worker;
+        let can_strike = match fault.injection {
+            Injection::Outage(_) | Injection::Shutdown => self.take_done_steps(worker)?,
+            Injection::Kill(_) => self.is_alive(worker) && self.is_possible(fault, target),
+            _ => self.is_alive(worker),
+        };
+        if !can_strike {
+            return Ok(());
+        }
+        let index = self.summary().faults.len();
+        self.record(Record::FaultBegan {
+            trigger,
+            fault,
+            worker,
+            after: target.after,
+        });
+        self.schedule_starts();
+        let id = ProcessId(worker as u8);
+        match fault.injection {
+            Injection::Crash => self.apply(Choice::Crash(id)),
+            Injection::Drop(loss) => match target.choice {
+                Some(Choice::Step(_, request)) => {
+                    self.apply(Choice::LoseConnection(id, request, loss))
+                }
+                _ => unreachable!("a valid plan drops a connection only before a statement"),
+            },
+            Injection::Kill(victim) => self.kill(target, victim),
+            Injection::Outage(form) => {
+                self.begin_outage(index, worker, trigger, form, fault.length)
+            }
+            Injection::Shutdown => self.begin_shutdown(index, worker),
+            Injection::Pause | Injection::SlowReply | Injection::SlowStatement => {
+                self.delay = Some(Delay {
+                    index,
+                    fault,
+                    worker,
+                    place: trigger.place(),
+                    since: self.now(),
+                    held_connection: target
+                        .connection
+                        .filter(|_| fault.injection == Injection::SlowStatement),
+                });
+                Ok(())
+            }
+        }
+    }
+
+    fn kill(&mut self, target: Target, victim: Victim) -> Result<(), Stop> {
+        let sessions = self.sessions_in_use(target);
+        let drawn = sessions[self.sampler.below(sessions.len())];
+        let sending = target.connection.map(|at| SessionId(at as u8));
+        let aimed =
+            sending.filter(|session| victim == Victim::Sender && sessions.contains(session));
+        let session = aimed.unwrap_or(drawn);
+        self.record(Record::Disconnected {
+            worker: target.worker,
+            connections: vec![session.0.into()],
+        });
+        self.apply(Choice::Kill(session))
+    }
+
+    /// Holds back the reply to the next statement of a worker, if that is possible.
+    pub(super) fn hold_reply(&mut self, worker: usize) -> Result<(), Stop> {
+        let hold = self.hold_step(worker);
+        hold.map_or(Ok(()), |hold| self.apply(hold))
+    }
+
+    fn hold_step(&self, worker: usize) -> Option<Choice> {
+        let is_hold = |action: &ClientAction| *action == ClientAction::HoldReply;
+        self.global.local_step(worker, is_hold)
+    }
+
+    pub(super) fn end_delay(&mut self) {
+        if let Some(delay) = self.delay.take() {
+            self.record(Record::FaultEnded(delay.index));
+        }
+    }
+
+    /// Returns the delay in progress if a step of `worker` can end it as a `wakener`. That requires the
+    /// delay to be that of another worker, and to have lasted for more than 100 ms.
+    pub(super) fn delay_awaiting(&self, wakener: Wakener, worker: usize) -> Option<Delay> {
+        self.delay.filter(|delay| {
+            delay.fault.wakener == wakener
+                && delay.worker != worker
+                && self.now() - delay.since > 100 * MILLISECOND
+        })
+    }
+
+    /// Ends a delay that [awaits](Self::delay_awaiting) the last step of `worker`, with a probability of
+    /// `cases` in 4. The delayed worker then resumes while `worker` is in the middle of a job.
+    pub(super) fn may_end_delay(&mut self, worker: usize, wakener: Wakener, cases: usize) {
+        if self.delay_awaiting(wakener, worker).is_some() && self.sampler.chance(cases, 4) {
+            self.end_delay();
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Lengths of simulated time. The live mode measures all times in microseconds.
+
+use rowlock_model::fault::FaultKind;
+use rowlock_model::live::rough_duration_text;
+use rowlock_model::verdict::Bounds;
+
+pub(crate) const MILLISECOND: i64 = 1_000;
+pub(crate) const SECOND: i64 = 1_000 * MILLISECOND;
+pub(crate) const HOUR: i64 = 3_600 * SECOND;
+
+/// The upper limit on any time in a plan. Longer pauses would find no further bugs, and would overflow
+/// the servers' timestamps.
+pub(crate) const YEAR: i64 = 365 * 24 * HOUR;
+
+/// For how long the workers keep running at least after a fault. A worker that has crashed starts
+/// again within this time.
+pub(crate) const SHORT_SETTLING: i64 = 2 * SECOND;
+
+/// For how long the workers keep running after the last job if no end condition shows that the job
+/// is done.
+pub(crate) const SETTLING: i64 = 90 * SECOND;
+
+/// For how long the workers keep running after the last job in the episodes that wait for leases to
+/// expire and for long jobs to end.
+pub(crate) const LONG_SETTLING: i64 = 2 * HOUR;
+
+/// For how long the workers keep running after the last job in one episode of each series. This lets
+/// them pick up any work that earlier jobs and faults have left unfinished. It is longer than a
+/// lease of one day, even if timers fire late.
+pub(crate) const FINAL_SETTLING: i64 = 24 * HOUR + LONG_SETTLING;
+
+/// The time from `SIGTERM` until a worker is killed. It is the default of Kubernetes.
+pub(crate) const GRACE_PERIOD: i64 = 30 * SECOND;
+
+/// By how much a timer may fire late even if the bounds allow no delays. Some event loops have a
+/// monitoring timer that fires about this often, and would otherwise take up most steps.
+pub(crate) const LEAST_LATENESS: i64 = 100 * MILLISECOND;
+
+/// The least lateness of a timer that a report mentions, and that counts as a delay in the table.
+pub(crate) const NOTABLE_LATENESS: i64 = 5 * SECOND;
+
+/// Returns the greatest length of a pause, which is 0 if there may be none.
+pub(crate) fn max_delay(bounds: &Bounds) -> i64 {
+    max_length(FaultKind::Delay, bounds)
+}
+
+/// Like [`max_delay`], for a fault of any kind. An outage can last even if no delay is allowed.
+pub(crate) fn max_length(kind: FaultKind, bounds: &Bounds) -> i64 {
+    match bounds.delays {
+        Some(0) if kind != FaultKind::Outage => 0,
+        _ => bounds.max_delay_ms.min(millis(YEAR)) as i64 * MILLISECOND,
+    }
+}
+
+/// Returns by how much `bounds` allow a timer to fire late.
+pub(crate) fn allowed_lateness(bounds: &Bounds) -> i64 {
+    max_delay(bounds).max(LEAST_LATENESS)
+}
+
+/// Converts a length of time to the whole milliseconds that reports use.
+pub(crate) fn millis(micros: i64) -> u64 {
+    (micros / MILLISECOND).unsigned_abs()
+}
+
+/// Returns a rounded length of time for a report, such as `16 min`.
+pub(crate) fn duration(micros: i64) -> String {
+    rough_duration_text(millis(micros))
+}
