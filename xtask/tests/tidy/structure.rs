@@ -78,6 +78,33 @@ const SCAN_LAYERS: [&str; 9] = [
     "pull_request",
 ];
 
+/// The layers of `sim/explorer/src/search/live`, which are ordered like [`SCAN_LAYERS`].
+const EPISODE_LAYERS: [&str; 13] = [
+    "time",
+    "sampler",
+    "roster",
+    "plan",
+    "history",
+    "judge",
+    "catalog",
+    "pace",
+    "runner",
+    "story",
+    "series",
+    "simulator",
+    "conclusion",
+];
+
+/// The modules of `sim/explorer/src` that the [`EPISODE_LAYERS`] before `simulator` may import. None of them
+/// has the state of the explorer.
+const MODULES_WITHOUT_STATE: [&str; 5] = [
+    "search/live",
+    "search/random/random_below",
+    "error",
+    "progress",
+    "recorder/start_of",
+];
+
 /// The directories of `real/src` whose decisions are tested without a server.
 const PURE_DIRECTORIES: [&str; 3] = ["search/stages", "search/run", "search/memory"];
 
@@ -86,7 +113,7 @@ const SERVER_MODULES: [&str; 5] = ["proxy", "client", "harness", "server", "sear
 
 /// The directories whose files and subdirectories must not import each other in a cycle, each after
 /// the `src` directory of its crate.
-const ACYCLIC_DIRECTORIES: [(&str, &str); 8] = [
+const ACYCLIC_DIRECTORIES: [(&str, &str); 14] = [
     ("pipeline/src", "scan/plan"),
     ("pipeline/src", "scan/race"),
     ("pipeline/src", "scan/request"),
@@ -94,6 +121,12 @@ const ACYCLIC_DIRECTORIES: [(&str, &str); 8] = [
     ("pipeline/src", "scan/suite"),
     ("real/src", "search"),
     ("real/src", "search/stages"),
+    ("sim/explorer/src", "search/live"),
+    ("sim/explorer/src", "search/live/catalog"),
+    ("sim/explorer/src", "search/live/history"),
+    ("sim/explorer/src", "search/live/judge"),
+    ("sim/explorer/src", "search/live/series"),
+    ("sim/explorer/src", "search/live/simulator"),
     ("wire/src", "explore"),
 ];
 
@@ -210,23 +243,71 @@ fn directories_do_not_use_higher_layers() {
 
 #[test]
 fn the_layers_of_the_scan_import_only_earlier_ones() {
+    report(&upward_imports("pipeline/src", "scan", &SCAN_LAYERS));
+}
+
+#[test]
+fn the_layers_of_the_episodes_import_only_earlier_ones() {
+    report(&upward_imports(
+        "sim/explorer/src",
+        "search/live",
+        &EPISODE_LAYERS,
+    ));
+}
+
+/// Describes each import of a later layer among the `layers` of a directory of a crate.
+fn upward_imports(crate_root: &str, directory: &str, layers: &[&str]) -> Vec<String> {
     // Whatever is in no layer belongs to `mod.rs`, which comes last.
     let layer_of = |path: &Path| {
-        let inner = path.strip_prefix("scan").ok()?;
-        let position = SCAN_LAYERS
-            .iter()
-            .position(|layer| inner.starts_with(layer));
-        Some(position.unwrap_or(SCAN_LAYERS.len()))
+        let inner = path.strip_prefix(directory).ok()?;
+        let position = layers.iter().position(|layer| inner.starts_with(layer));
+        Some(position.unwrap_or(layers.len()))
     };
     let mut problems = Vec::new();
-    for (module, source) in modules_of("pipeline/src", "scan") {
+    for (module, source) in modules_of(crate_root, directory) {
         for path in named_paths(&source, &module) {
             if layer_of(&path) > layer_of(&module) {
                 problems.push(format!(
-                    "pipeline/src/{}: may not import `{}`",
+                    "{crate_root}/{}: may not import `{}`",
                     module.display(),
                     path.display()
                 ));
+            }
+        }
+    }
+    problems
+}
+
+/// A second runner can then use the same plans, judge and series on a real server.
+#[test]
+fn only_the_runner_for_the_simulator_knows_the_simulator() {
+    let mut problems = Vec::new();
+    for layer in EPISODE_LAYERS.iter().take_while(|it| **it != "simulator") {
+        for (module, source) in modules_of("sim/explorer/src", &format!("search/live/{layer}")) {
+            let is_allowed =
+                |path: &PathBuf| MODULES_WITHOUT_STATE.iter().any(|it| path.starts_with(it));
+            let paths = named_paths(&source, &module);
+            if !paths.iter().all(is_allowed) || joined_code(&source).contains("rowlock_engine") {
+                problems.push(format!("{}: may not use the simulator", module.display()));
+            }
+        }
+    }
+    report(&problems);
+}
+
+/// The catalog has the scenarios, and a runner must work for any plan.
+#[test]
+fn a_runner_knows_no_scenario() {
+    let mut problems = Vec::new();
+    for directory in ["search/live/runner", "search/live/simulator"] {
+        for (module, source) in modules_of("sim/explorer/src", directory) {
+            for forbidden in ["search/live/catalog", "search/live/series"] {
+                if names_module(&source, &module, forbidden) {
+                    problems.push(format!(
+                        "{}: may not import `{forbidden}`",
+                        module.display()
+                    ));
+                }
             }
         }
     }
@@ -293,7 +374,7 @@ fn modules_of(crate_root: &str, directory: &str) -> Vec<(PathBuf, String)> {
     let mut modules = Vec::new();
     for file in with_extension("rs") {
         if let Ok(relative) = file.strip_prefix(crate_root)
-            && relative.starts_with(directory)
+            && module_of(relative).starts_with(directory)
         {
             modules.push((module_of(relative), read(&file)));
         }
