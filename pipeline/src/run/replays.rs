@@ -179,7 +179,7 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         path: &Path,
     ) -> Result<CaseReport, String> {
-        let saved = saved_order::read_file(path).and_then(|file| SavedOrder::new(path, file));
+        let saved = SavedOrder::read(path);
         let mut config = self.config.clone();
         config.replay(
             saved.map_err(|_| "the file is invalid, or is from another version of Rowlock")?,

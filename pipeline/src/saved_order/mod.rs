@@ -176,6 +176,14 @@ pub(crate) fn read_file(path: &Path) -> Result<ScheduleFile, Failure> {
 }
 
 impl SavedOrder {
+    /// Reads the saved order at `path`.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or is not a schedule of programs.
+    pub fn read(path: &Path) -> Result<SavedOrder, Failure> {
+        SavedOrder::new(path, read_file(path)?)
+    }
+
     /// Reads the conditions of `file`, which is at `path`.
     pub(crate) fn new(path: &Path, file: ScheduleFile) -> Result<SavedOrder, Failure> {
         let path = path.display().to_string();

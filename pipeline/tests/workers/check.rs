@@ -7,7 +7,9 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::work;
 use rowlock_pipeline::report::detail::{self, Drawing};
 use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
-use rowlock_pipeline::run::{CheckOptions, Origin, RealServer, Scenario, Source, TryFixes, check};
+use rowlock_pipeline::run::{
+    CheckOptions, Origin, RealServer, SavedOrder, Scenario, Source, TryFixes, check,
+};
 use rowlock_program::driver::Driven;
 use rowlock_program::{InMemory, Startup};
 use rowlock_scripted::postgres::Error;
@@ -219,6 +221,42 @@ impl Check {
             text,
             steps,
         }
+    }
+
+    /// Runs only one episode of two workers, whose `plan` is written as in a saved order.
+    pub(crate) fn run_plan(mut self, plan: serde_json::Value) -> Report {
+        let episodes = serde_json::json!({
+            "seed": SEED,
+            "series": 1,
+            "found-in": 1,
+            "run": 0,
+            "needs-fault": false,
+            "plans": [plan],
+        });
+        let order = format!(
+            "rowlock schedule 1
+database: postgres
+isolation: read committed
+process worker-1
+process worker-2
+with database: postgres
+with processes: worker-1 worker-2
+with enqueue: true
+with faults: delay,crash,drop,kill,outage,shutdown
+with max-delay: 1 h
+with seed: {SEED}
+with stage: episodes
+with pings: false
+with episodes: {episodes}
+
+events
+"
+        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, order).unwrap();
+        let order = SavedOrder::read(file.path()).unwrap();
+        self.options.explore.saved_order = Some(Arc::new(order));
+        self.run()
     }
 }
 

@@ -8,6 +8,7 @@ mod backlogs;
 mod check;
 mod evidence;
 mod family;
+mod plans;
 mod poller;
 mod producers;
 mod races;
