@@ -278,7 +278,7 @@ fn numeric_functions(name: &str) -> Vec<Candidate> {
 fn datetime_functions(name: &str) -> Vec<Candidate> {
     use Function as F;
     match name {
-        "date_trunc" => [TimestampTz, Timestamp]
+        "date_trunc" => [TimestampTz, Timestamp, Interval]
             .iter()
             .map(|t| pure(&[Text, *t], *t, F::Truncate(*t)))
             .chain([pure(

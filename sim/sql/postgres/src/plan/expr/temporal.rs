@@ -159,6 +159,9 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             Value::Time((t - interval_parts(i).2 % DAY).rem_euclid(DAY))
         }
         (F::TimeMinusTime, [Value::Time(a), Value::Time(b)]) => interval((0, 0, a - b)),
+        (F::Truncate(Type::Interval), [Value::Text(field), i]) => {
+            interval(truncate_interval(field, interval_parts(i))?)
+        }
         (F::Truncate(ty), [Value::Text(field), t]) => {
             timestamp_like(t, truncate_in(zone_of(t), field, timestamp_micros(t)?, ty)?)
         }
@@ -224,6 +227,49 @@ fn truncate_in(zone: Zone, field: &str, t: i64, ty: Type) -> Result<i64, DbError
         }
         _ => zone.to_utc(local),
     }
+}
+
+/// Implements `date_trunc` for an interval. The months, the days and the time are each rounded toward
+/// zero, and nothing is carried between them, so 27 hours truncated to days are zero.
+fn truncate_interval(
+    field: &str,
+    (months, days, micros): (i32, i32, i64),
+) -> Result<(i32, i32, i64), DbError> {
+    let to_micros = |unit: i64| (months, days, micros - micros % unit);
+    let to_months = |unit: i32| (months - months % unit, 0, 0);
+    let unit_error = |code: &str, problem: &str| {
+        let field = field.to_ascii_lowercase();
+        DbError::postgres(
+            code,
+            format!("unit \"{field}\" {problem} for type interval"),
+        )
+    };
+    let unit = datetime::unit_name(field);
+    Ok(match unit.as_str() {
+        "microsecond" => to_micros(1),
+        "millisecond" => to_micros(1_000),
+        "second" => to_micros(SECOND),
+        "minute" => to_micros(60 * SECOND),
+        "hour" => to_micros(3600 * SECOND),
+        "day" => (months, days, 0),
+        "month" => to_months(1),
+        "quarter" => to_months(3),
+        "year" => to_months(12),
+        "decade" => to_months(120),
+        "century" => to_months(1200),
+        "millennium" => to_months(12_000),
+        "week" => {
+            let error = unit_error("0A000", "not supported");
+            return Err(error.with_detail("Months usually have fractional weeks."));
+        }
+        // The server compares only the first ten characters of a unit.
+        other => {
+            return Err(match other.get(..10).unwrap_or(other) {
+                "timezone" | "timezone_h" | "timezone_m" => unit_error("0A000", "not supported"),
+                _ => unit_error("22023", "not recognized"),
+            });
+        }
+    })
 }
 
 fn to_timestamp(seconds: f64) -> Result<Value, DbError> {
