@@ -55,6 +55,27 @@ fn check(db: &BoxedEngine, cases: &str) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
+/// Asserts that each statement is unsupported, and that its error points at the text paired with it.
+#[track_caller]
+fn assert_unsupported_at(db: &BoxedEngine, cases: &[(&str, &str)]) {
+    for (sql, place) in cases {
+        let error = run(db, sql).expect_err(sql);
+        assert_eq!(error.class, ErrorClass::Unsupported, "{sql}: {error}");
+        assert_eq!(error.position, sql.find(place), "{sql}: {error}");
+    }
+}
+
+#[test]
+fn array_ndims_never_sees_an_array_of_several_dimensions() {
+    assert_unsupported_at(
+        &load("").unwrap(),
+        &[
+            ("SELECT array_ndims('{{1},{2}}'::int[])", "'{{"),
+            ("SELECT array_ndims(''::int2vector)", "array_ndims"),
+        ],
+    );
+}
+
 #[test]
 fn a_dump_loads_with_its_data() {
     let db = load(DUMP).unwrap_or_else(|error| panic!("{error}"));

@@ -605,6 +605,9 @@ impl Binder<'_> {
             ("array_length" | "array_upper", Some(a), Some(_), 2) => {
                 pure(vec![a, Type::Int4], Type::Int4, Function::ArrayLength)
             }
+            ("array_ndims", Some(a), Some(_), 1) => {
+                pure(vec![a], Type::Int4, Function::ArrayDimensions)
+            }
             ("cardinality", Some(a), Some(_), 1) => {
                 pure(vec![a], Type::Int4, Function::Cardinality)
             }

@@ -195,6 +195,8 @@ pub enum Function {
 
     ArrayLength,
     ArrayUpper,
+    /// `array_ndims`.
+    ArrayDimensions,
     Cardinality,
     ArrayAppend,
     ArrayPrepend,
@@ -386,6 +388,7 @@ impl Function {
             | F::Age => temporal::call(self, args),
             F::ArrayLength
             | F::ArrayUpper
+            | F::ArrayDimensions
             | F::Cardinality
             | F::ArrayAppend
             | F::ArrayPrepend
@@ -471,6 +474,7 @@ impl Function {
             F::Arithmetic(..)
             | F::ArrayLength
             | F::ArrayUpper
+            | F::ArrayDimensions
             | F::Cardinality
             | F::ArrayElement
             | F::OctetLength
@@ -661,6 +665,9 @@ impl Function {
                     Value::Int(list.len() as i64)
                 }
             }
+            // An empty array has no dimensions, and arrays with several are not modeled.
+            F::ArrayDimensions if items(args[0]).is_empty() => Value::Null,
+            F::ArrayDimensions => Value::Int(1),
             F::Cardinality => Value::Int(items(args[0]).len() as i64),
             F::ArrayAppend => {
                 let mut list = items(args[0]).to_vec();
