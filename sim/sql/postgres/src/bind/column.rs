@@ -39,6 +39,7 @@ fn name_with_strength(e: &Expr) -> Option<(String, u8)> {
         Expr::Extract { .. } => sure("extract"),
         Expr::Ceil { .. } => sure("ceil"),
         Expr::Floor { .. } => sure("floor"),
+        Expr::Overlay { .. } => sure("overlay"),
         Expr::Position { .. } => sure("position"),
         Expr::Substring { shorthand, .. } => sure(if *shorthand { "substr" } else { "substring" }),
         Expr::Trim { trim_where, .. } => sure(match trim_where {

@@ -122,6 +122,7 @@ impl Binder<'_> {
             | ast::Expr::Extract { .. }
             | ast::Expr::Ceil { .. }
             | ast::Expr::Floor { .. }
+            | ast::Expr::Overlay { .. }
             | ast::Expr::Position { .. }
             | ast::Expr::Substring { .. }
             | ast::Expr::Trim { .. } => self.keyword_call(tree, at),
@@ -177,6 +178,21 @@ impl Binder<'_> {
                 };
                 self.unary_call(name, expr, at)
             }
+            ast::Expr::Overlay {
+                expr,
+                overlay_what,
+                overlay_from,
+                overlay_for,
+            } => {
+                let mut args = Vec::new();
+                for arg in [expr, overlay_what, overlay_from]
+                    .into_iter()
+                    .chain(overlay_for)
+                {
+                    args.push(self.expr(arg)?);
+                }
+                self.overlay(args, at)
+            }
             ast::Expr::Position { expr, r#in } => {
                 let part = self.expr(expr)?;
                 let whole = self.expr(r#in)?;
@@ -205,6 +221,22 @@ impl Binder<'_> {
                 self.trim(*trim_where, trim_what.as_deref(), expr, at)
             }
             other => unsupported(describe_node(other), at),
+        }
+    }
+
+    /// Binds `OVERLAY(.. PLACING ..)`, which the server's grammar turns into a call of
+    /// `pg_catalog.overlay`.
+    fn overlay(&mut self, args: Vec<Typed>, at: usize) -> Result<Typed, DbError> {
+        let has_namesake = !self.catalog.routines(None, "overlay").is_empty();
+        reject_if(has_namesake, "OVERLAY beside a function of that name", at)?;
+        let types = Vec::from_iter(args.iter().map(|arg| self.type_name(arg.ty)));
+        match self.call("overlay", args, at) {
+            Err(failure) if &*failure.code == "42883" => {
+                let types = types.join(", ");
+                let message = format!("function pg_catalog.overlay({types}) does not exist");
+                error("42883", message, at)
+            }
+            result => result,
         }
     }
 

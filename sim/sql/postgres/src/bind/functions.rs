@@ -103,6 +103,15 @@ fn text_functions(name: &str) -> Vec<Candidate> {
             pure(&[Text, Int4], Text, F::Substring),
             pure(&[Text, Int4, Int4], Text, F::Substring),
         ],
+        "overlay" => [Text, Bytea, Type::Bit]
+            .into_iter()
+            .flat_map(|t| {
+                [
+                    pure(&[t, t, Int4], t, F::Overlay),
+                    pure(&[t, t, Int4, Int4], t, F::Overlay),
+                ]
+            })
+            .collect(),
         "left" => vec![pure(&[Text, Int4], Text, F::LeftPart)],
         "right" => vec![pure(&[Text, Int4], Text, F::RightPart)],
         "lpad" | "rpad" => {

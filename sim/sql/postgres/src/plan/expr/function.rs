@@ -108,6 +108,8 @@ pub enum Function {
     /// `octet_length` and `length` of `bytea`.
     ByteLength,
     Substring,
+    /// `overlay` of text, of a bit string or of `bytea`.
+    Overlay,
     LeftPart,
     RightPart,
     Pad(Side),
@@ -528,6 +530,19 @@ impl Function {
             F::Substring => {
                 let count = args.get(2).map(|n| int(n));
                 Value::text(text::substring(string(args[0]), int(args[1]), count)?)
+            }
+            F::Overlay => {
+                let start = int(args[2]);
+                let count = args.get(3).map(|n| int(n));
+                if let Value::Bytes(whole) = args[0] {
+                    Value::Bytes(text::overlay(whole, bytes(args[1]), start, count)?.into())
+                } else {
+                    let whole = Vec::from_iter(string(args[0]).chars());
+                    let part = Vec::from_iter(string(args[1]).chars());
+                    Value::text(String::from_iter(text::overlay(
+                        &whole, &part, start, count,
+                    )?))
+                }
             }
             F::LeftPart => Value::text(text::left(string(args[0]), int(args[1]))),
             F::RightPart => Value::text(text::right(string(args[0]), int(args[1]))),

@@ -12,12 +12,7 @@ use crate::plan::types::{Type, input};
 /// `substring(s from start for count)`.
 pub(super) fn substring(s: &str, start: i64, count: Option<i64>) -> Result<String, DbError> {
     let end = match count {
-        Some(n) if n < 0 => {
-            return Err(DbError::postgres(
-                "22011",
-                "negative substring length not allowed",
-            ));
-        }
+        Some(n) if n < 0 => return Err(negative_length()),
         Some(n) => start.saturating_add(n),
         None => i64::MAX,
     };
@@ -26,6 +21,29 @@ pub(super) fn substring(s: &str, start: i64, count: Option<i64>) -> Result<Strin
         .filter(|(_, i)| *i >= start && *i < end)
         .map(|(c, _)| c)
         .collect())
+}
+
+fn negative_length() -> DbError {
+    DbError::postgres("22011", "negative substring length not allowed")
+}
+
+/// `overlay(whole placing part from start for count)`, on characters or bytes. `count` defaults to the
+/// length of `part`. A negative one repeats the items before `start` after `part`.
+pub(super) fn overlay<T: Copy>(
+    whole: &[T],
+    part: &[T],
+    start: i64,
+    count: Option<i64>,
+) -> Result<Vec<T>, DbError> {
+    if start < 1 {
+        return Err(negative_length());
+    }
+    let end = start + count.unwrap_or(part.len() as i64);
+    if i32::try_from(end).is_err() {
+        return Err(DbError::postgres("22003", "integer out of range"));
+    }
+    let offset = |position: i64| (position - 1).clamp(0, whole.len() as i64) as usize;
+    Ok([&whole[..offset(start)], part, &whole[offset(end)..]].concat())
 }
 
 /// `left(s, n)`. A negative `n` drops that many characters from the end.
