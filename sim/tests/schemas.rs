@@ -77,6 +77,13 @@ fn array_ndims_never_sees_an_array_of_several_dimensions() {
 }
 
 #[test]
+fn regclass_arrays_are_neither_stored_nor_compared_by_order() {
+    let db = load("CREATE TABLE t (sources regclass[])").unwrap();
+    assert_unsupported_at(&db, &[("SELECT '{t}'::regclass[] < '{t}'", "<")]);
+    check(&db, "SELECT sources FROM t => unsupported: regclass[]");
+}
+
+#[test]
 fn a_dump_loads_with_its_data() {
     let db = load(DUMP).unwrap_or_else(|error| panic!("{error}"));
     check(&db, include_str!("schemas/modeled.txt"));

@@ -16,6 +16,12 @@ use crate::plan::types::convert::{Conversion, convert};
 use crate::plan::types::output::depends_on_zone;
 use crate::plan::types::{DeclaredType, Type, zone};
 
+/// Returns whether a cast from this type reads the text of the value.
+fn is_text(ty: Type) -> bool {
+    use Type::{Char, Citext, Name, Text, Unknown, Varchar};
+    matches!(ty, Text | Varchar | Char | Name | Citext | Unknown)
+}
+
 impl Binder<'_> {
     /// Returns the enum definition of a type or of an array's element type.
     pub(super) fn enum_of(&self, ty: Type) -> Option<Arc<EnumType>> {
@@ -238,31 +244,61 @@ impl Binder<'_> {
         Ok(None)
     }
 
-    /// Builds a cast to or from `regclass`, which needs the catalog.
-    fn host_cast(&self, typed: &Typed, target: Type) -> Result<Option<Expr>, DbError> {
-        use Type::{Char, Name, Oid, RegClass, Text, Unknown, Varchar};
-        let function = match (typed.ty, target) {
-            (Text | Varchar | Char | Name | Type::Citext | Unknown, RegClass) => {
-                if let Expr::Const(Value::Text(name)) = &typed.expr
-                    && let Ok(oid) = name.parse::<u32>()
-                {
-                    let function = HostFunction::RelationName;
-                    let args = vec![Expr::Const(Value::Int(oid.into()))];
-                    return Ok(Some(Expr::Host { function, args }));
-                }
-                if let Expr::Const(Value::Text(name)) = &typed.expr {
-                    return self.relation_constant(name, typed.at).map(Some);
-                }
-                HostFunction::RelationByName
+    /// Builds a cast to or from `regclass` or `regclass[]`, which needs the catalog.
+    fn host_cast(&mut self, typed: &Typed, target: Type) -> Result<Option<Expr>, DbError> {
+        let (from, to) = match (typed.ty, target) {
+            (Type::Array(from), Type::Array(to)) => (*from, *to),
+            (from, Type::Array(Type::RegClass)) if is_text(from) => {
+                let names = Type::Array(&Type::Text).into();
+                let names = self.apply_cast(typed.clone(), names, Context::Explicit)?;
+                return self.host_cast(&names, target);
             }
-            (Oid | Type::Int2 | Type::Int4 | Type::Int8, RegClass) => HostFunction::RelationName,
-            (RegClass, Oid | Type::Int4 | Type::Int8) => HostFunction::RelationOid,
+            scalars => scalars,
+        };
+        let function = match (from, to) {
+            (_, Type::RegClass) if is_text(from) => match &typed.expr {
+                Expr::Const(value) => return self.regclass_constant(value, typed.at).map(Some),
+                _ => HostFunction::RelationByName,
+            },
+            (Type::Oid | Type::Int2 | Type::Int4 | Type::Int8, Type::RegClass) => {
+                HostFunction::RelationName
+            }
+            (Type::RegClass, Type::Oid | Type::Int4 | Type::Int8) => HostFunction::RelationOid,
             _ => return self.catalog_cast(typed, target),
         };
         Ok(Some(Expr::Host {
             function,
             args: vec![typed.expr.clone()],
         }))
+    }
+
+    /// Converts a constant name or number, or an array of those, to `regclass`. The result is a
+    /// constant too unless it has a number, whose relation is looked up when the statement runs.
+    fn regclass_constant(&self, value: &Value, at: usize) -> Result<Expr, DbError> {
+        match value {
+            // The server writes the OID 0 as a hyphen.
+            Value::Text(name) if &**name == "-" => Ok(Expr::Const(value.clone())),
+            Value::Text(name) => match name.parse::<u32>() {
+                Ok(oid) => Ok(Expr::Host {
+                    function: HostFunction::RelationName,
+                    args: vec![Expr::Const(Value::Int(oid.into()))],
+                }),
+                Err(_) => self.relation_constant(name, at),
+            },
+            Value::Array(names) => {
+                let items = names.iter().map(|name| self.regclass_constant(name, at));
+                let items: Vec<Expr> = items.collect::<Result<_, _>>()?;
+                let constants = items.iter().map(|item| match item {
+                    Expr::Const(value) => Some(value.clone()),
+                    _ => None,
+                });
+                Ok(match constants.collect::<Option<Vec<Value>>>() {
+                    Some(values) => Expr::Const(Value::Array(values.into())),
+                    None => Expr::Array(items),
+                })
+            }
+            _ => Ok(Expr::Const(Value::Null)),
+        }
     }
 
     /// Resolves `'t'::regclass` at bind time, as the server does.

@@ -46,6 +46,7 @@ pub(crate) fn array_of(element: Type) -> Option<Type> {
     | Type::Carried(_)
     | Type::Oid
     | Type::InternalChar
+    | Type::RegClass
     | Type::Inet
     | Type::Cidr
     | Type::MacAddr = element

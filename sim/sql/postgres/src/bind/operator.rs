@@ -617,6 +617,11 @@ impl Binder<'_> {
                     .compare_composites(op, (left, a), (right, b), at)
                     .map(Some);
             }
+            // The server orders these arrays by OID, but the simulator holds their names.
+            let is_ordering = !matches!(op, Compare::Eq | Compare::Ne);
+            if is_ordering && fits(Type::Array(&Type::RegClass)) && array.is_some() {
+                return unsupported(format!("the operator {symbol} on regclass[]"), at);
+            }
             // An `oidvector` is held as its text, which has a different order.
             let vector = Some(Type::Vector(&Type::Oid))
                 .filter(|ty| pair.contains(ty) && matches!(op, Compare::Eq | Compare::Ne));

@@ -5,7 +5,7 @@ use sqlparser::ast::{self, BinaryOperator, InTarget};
 
 use super::expr::{is_row, row_items, spellings, strip_parens, symbol};
 use super::{Binder, Typed, end_offset, error, start_offset, unsupported};
-use crate::plan::expr::{Compare, Comparison, Expr, Function};
+use crate::plan::expr::{Compare, Comparison, Expr, Function, HostFunction};
 use crate::plan::query::SubqueryKind;
 use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
@@ -291,10 +291,11 @@ impl Binder<'_> {
             } else {
                 left.ty
             };
-            let element = if element == Type::Varchar {
-                Type::Text
-            } else {
-                element
+            // These types borrow the operators of others.
+            let element = match element {
+                Type::Varchar => Type::Text,
+                Type::RegClass => Type::Oid,
+                other => other,
             };
             let Some(array) = super::datatype::array_of(element) else {
                 return unsupported(format!("arrays of {}", element.name()), right.at);
@@ -337,6 +338,14 @@ impl Binder<'_> {
                 explicit: false,
                 labels: None,
             };
+        } else if let Expr::Host {
+            function: function @ HostFunction::RelationOid,
+            ..
+        } = placeholder
+        {
+            // Values of `regclass` are represented by name but compared by OID.
+            let args = vec![array];
+            array = Expr::Host { function, args };
         } else if !matches!(placeholder, Expr::Const(_)) {
             return unsupported("this comparison with array elements", error_at);
         }

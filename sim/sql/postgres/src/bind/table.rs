@@ -377,6 +377,11 @@ impl Binder<'_> {
             return Ok(column);
         }
         match self.attempt(|this| this.data_type(ty, at))? {
+            // The simulator would store names, which a rename or another search path makes wrong.
+            Ok(declared) if declared.ty == Type::Array(&Type::RegClass) => {
+                make_opaque(&mut column, "the type regclass[]");
+                column.unmodeled_type = Some("regclass[]".into());
+            }
             Ok(declared) => column.declared = declared,
             Err(_) if let Some(ty) = self.carried_column_type(ty, at) => {
                 column.declared = ty.into()

@@ -60,13 +60,21 @@ impl Exec<'_> {
         Ok(call(&self.schema, &self.role(), function, Arguments(args))?)
     }
 
-    /// Calls one of the functions that convert to or from `regclass`.
+    /// Calls one of the functions that convert to or from `regclass`. An array is converted
+    /// element by element.
     pub(in crate::exec) fn regclass_function(
         &self,
         function: HostFunction,
         arg: &Value,
     ) -> Result<Value, Stop> {
         let oid = match arg {
+            Value::Null => return Ok(Value::Null),
+            Value::Array(items) => {
+                let items = items
+                    .iter()
+                    .map(|item| self.regclass_function(function, item));
+                return Ok(Value::Array(items.collect::<Result<_, _>>()?));
+            }
             Value::Text(name) => regclass_input(&self.schema, name),
             other => Ok(other.as_int().unwrap_or(0) as u32),
         };
