@@ -489,6 +489,11 @@ impl Exec<'_> {
         if let Some(value) = self.transaction_setting(name) {
             return Ok(Value::Text(value));
         }
+        if let Some(path) = &self.search_path
+            && name.eq_ignore_ascii_case("search_path")
+        {
+            return Ok(Value::Text(Arc::clone(path)));
+        }
         self.store.observe_setting(name);
         let shown = match self.store.session(self.session).settings.get().show(name) {
             Ok(value) => Ok(Value::Text(value)),
