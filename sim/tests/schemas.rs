@@ -84,6 +84,18 @@ fn regclass_arrays_are_neither_stored_nor_compared_by_order() {
 }
 
 #[test]
+fn only_the_search_path_of_a_function_can_be_set_from_current() {
+    let db = load("CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'").unwrap();
+    assert_unsupported_at(
+        &db,
+        &[
+            ("ALTER FUNCTION f() SET work_mem FROM CURRENT", "ALTER"),
+            ("SET search_path FROM CURRENT", "FROM"),
+        ],
+    );
+}
+
+#[test]
 fn a_dump_loads_with_its_data() {
     let db = load(DUMP).unwrap_or_else(|error| panic!("{error}"));
     check(&db, include_str!("schemas/modeled.txt"));

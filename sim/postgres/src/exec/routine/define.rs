@@ -44,6 +44,20 @@ fn redirect_calls<'e>(exprs: impl Iterator<Item = &'e mut Expr>, new: &Arc<Routi
 }
 
 impl Exec<'_> {
+    /// Returns a function as it is stored, with the search path that `FROM CURRENT` stands for. That is
+    /// the text of the setting, so `"$user"` and missing schemas are resolved only by each call.
+    fn with_current_path(&self, planned: &Routine) -> Result<Routine, DbError> {
+        let mut routine = planned.clone();
+        if std::mem::take(&mut routine.takes_current_path) {
+            let settings = self.store.session(self.session).settings.get();
+            routine.search_path = match &self.search_path {
+                Some(of_caller) => Some(Arc::clone(of_caller)),
+                None => Some(settings.show("search_path")?),
+            };
+        }
+        Ok(routine)
+    }
+
     /// Creates or replaces a function.
     pub(in crate::exec) fn create_routine(
         &mut self,
@@ -52,7 +66,7 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let new = &Routine {
             schema: self.resolve_creation_schema(&new.schema),
-            ..new.clone()
+            ..self.with_current_path(new)?
         };
         // The lookup is journaled, so it is not repeated after a wait below.
         let existing = self.run.once_value(|| {
@@ -109,7 +123,7 @@ impl Exec<'_> {
         })?;
         self.store
             .await_catalog_row(self.run, CatalogRow::Routine(new.id))?;
-        let new = Arc::new(new.clone());
+        let new = Arc::new(self.with_current_path(new)?);
         if is_renamed == Value::Bool(true) {
             // The text of the expressions that call it would keep the old name.
             if !self.callers(&new).is_empty() {

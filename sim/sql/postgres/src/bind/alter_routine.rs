@@ -206,11 +206,14 @@ fn apply(routine: &mut Routine, action: &AlterFunctionAction, at: usize) -> Resu
             external: _,
             security,
         } => routine.security_definer = *security == ast::FunctionSecurity::Definer,
-        AlterFunctionAction::Set(param) => routine.search_path = search_path(param, at)?,
+        AlterFunctionAction::Set(param) => set_parameter(routine, param, at)?,
         AlterFunctionAction::Reset(ast::ResetConfig::ConfigName(name)) if !is_search_path(name) => {
             return unsupported("setting this parameter for a function", at);
         }
-        AlterFunctionAction::Reset(_) => routine.search_path = None,
+        AlterFunctionAction::Reset(_) => {
+            routine.search_path = None;
+            routine.takes_current_path = false;
+        }
         AlterFunctionAction::Rows(_) if !matches!(routine.returns, Returns::Rows(_)) => {
             let message = "ROWS is not applicable when function does not return a set";
             return Err(DbError::postgres("22023", message));
@@ -237,21 +240,27 @@ fn is_search_path(parameter: &ast::ObjectName) -> bool {
     matches!(&parameter.0[..], [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case("search_path")))
 }
 
-/// Returns the search path that a function's `SET` clause specifies. Other settings are rejected.
-pub(super) fn search_path(
+/// Applies a function's `SET` clause. Settings other than the search path are rejected.
+pub(super) fn set_parameter(
+    routine: &mut Routine,
     param: &ast::FunctionDefinitionSetParam,
     at: usize,
-) -> Result<Option<Arc<str>>, DbError> {
+) -> Result<(), DbError> {
     reject_if(
         !is_search_path(&param.name),
         "setting this parameter for a function",
         at,
     )?;
-    let values = match &param.value {
-        ast::FunctionSetValue::Values(values) => values,
-        ast::FunctionSetValue::Default => return Ok(None),
-        ast::FunctionSetValue::FromCurrent => return unsupported("SET .. FROM CURRENT", at),
+    routine.takes_current_path = matches!(param.value, ast::FunctionSetValue::FromCurrent);
+    routine.search_path = match &param.value {
+        ast::FunctionSetValue::Values(values) => Some(search_path(values, at)?),
+        ast::FunctionSetValue::Default | ast::FunctionSetValue::FromCurrent => None,
     };
+    Ok(())
+}
+
+/// Returns the text of the search path that lists these schemas.
+fn search_path(values: &[ast::Expr], at: usize) -> Result<Arc<str>, DbError> {
     let mut names = Vec::with_capacity(values.len());
     for value in values {
         names.push(match value {
@@ -262,5 +271,5 @@ pub(super) fn search_path(
             },
         });
     }
-    Ok(Some(names.join(", ").into()))
+    Ok(names.join(", ").into())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, ErrorClass};
 use sqlparser::ast::{self, CreateFunctionBody, DataType};
 
-use super::alter_routine::{search_path, volatility};
+use super::alter_routine::{set_parameter, volatility};
 use super::ddl::bound_ddl;
 use super::from::{FromItem, name_offset};
 use super::names::{ExprContext, Level};
@@ -68,6 +68,7 @@ impl Binder<'_> {
                 )
             ),
             search_path: None,
+            takes_current_path: false,
             result_table: None,
             returns_any_record: false,
             security_definer: create.security == Some(ast::FunctionSecurity::Definer),
@@ -322,8 +323,9 @@ impl Binder<'_> {
             }
         };
         let bound = bound.map_err(relocate).and_then(|body_error| {
-            let mut settings = create.set_params.iter();
-            routine.search_path = settings.try_fold(None, |_, param| search_path(param, at))?;
+            for param in &create.set_params {
+                set_parameter(routine, param, at)?;
+            }
             Ok(body_error.map(relocate))
         });
         bound.or_else(|error| self.unmodeled_body(routine, error))
@@ -707,6 +709,7 @@ impl Binder<'_> {
             volatility: Volatility::Volatile,
             strict: false,
             search_path: None,
+            takes_current_path: false,
             result_table: None,
             returns_any_record: false,
             security_definer: false,

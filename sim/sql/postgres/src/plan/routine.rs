@@ -121,6 +121,9 @@ pub struct Routine {
     pub strict: bool,
     /// `SET search_path`: the search path for the function's statements.
     pub search_path: Option<Arc<str>>,
+    /// `SET search_path FROM CURRENT`. This is true only in the plan that creates or alters the
+    /// function, whose execution stores the current value in `search_path`.
+    pub takes_current_path: bool,
     /// `SECURITY DEFINER`: the function runs with the privileges of its owner.
     pub security_definer: bool,
     /// Whether the function has been given to a role that is not a superuser. The privileges of such
