@@ -499,6 +499,10 @@ impl Binder<'_> {
                 }
                 None => match self.catalog.unfinished_index(schema, name) {
                     Some(table) => found.indexes.push((table, name.into())),
+                    None if self.catalog.relation(schema, name).is_some() => {
+                        let message = format!("\"{name}\" is not an index");
+                        return Err(DbError::postgres("42809", message));
+                    }
                     None => return Ok(false),
                 },
             },
