@@ -96,6 +96,24 @@ fn only_the_search_path_of_a_function_can_be_set_from_current() {
 }
 
 #[test]
+fn a_concurrent_drop_is_unsupported_where_its_phases_are_not_modeled() {
+    let mut db = load(
+        "CREATE TABLE t (v int, body text); INSERT INTO t VALUES (1);
+        CREATE UNIQUE INDEX u ON t (v); CREATE UNIQUE INDEX words ON t (to_tsvector('english', body))",
+    )
+    .unwrap();
+    assert_unsupported_at(&db, &[("DROP INDEX CONCURRENTLY words", "DROP")]);
+
+    // The second session stays blocked in the middle of its statement.
+    for _ in 0..2 {
+        let session = db.connect_client(None, "test");
+        let sql = "BEGIN; SELECT FROM t FOR UPDATE";
+        let _ = db.submit(session, &Request::Batch(sql.into()));
+    }
+    assert_unsupported_at(&db, &[("DROP INDEX CONCURRENTLY u", "DROP")]);
+}
+
+#[test]
 fn a_dump_loads_with_its_data() {
     let db = load(DUMP).unwrap_or_else(|error| panic!("{error}"));
     check(&db, include_str!("schemas/modeled.txt"));

@@ -53,6 +53,7 @@ fn min_max_index(table: &Table, aggregate: &Aggregate) -> Option<(RelId, bool)> 
     };
     let leads = |index: &&rowlock_sql_postgres::plan::catalog::Index| {
         index.predicate.is_none()
+            && index.is_valid
             && index.is_ordered()
             && index.keys.first().and_then(|key| key.column) == Some(*column as usize)
     };

@@ -206,6 +206,7 @@ impl Exec<'_> {
     ) -> Result<Vec<VersionId>, Stop> {
         let index = child.indexes.iter().find(|index| {
             index.predicate.is_none()
+                && index.is_valid
                 && !matches!(
                     index.method,
                     rowlock_sql_postgres::plan::catalog::IndexMethod::Unsearched(_)

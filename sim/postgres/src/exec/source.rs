@@ -861,6 +861,7 @@ impl Exec<'_> {
             let column = *column as usize;
             let index = table.indexes.iter().find(|i| {
                 i.predicate.is_none()
+                    && i.is_valid
                     && i.unique
                     && i.keys.len() == 1
                     && i.keys[0].column == Some(column)

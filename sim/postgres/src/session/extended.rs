@@ -42,7 +42,7 @@ fn commits_immediately(statement: &Statement) -> bool {
                 | Control::CommitPrepared(_)
                 | Control::RollbackPrepared(_)
         ),
-        _ => statement.is_concurrent_index_build(),
+        _ => statement.is_concurrent_index_command(),
     }
 }
 

@@ -10,6 +10,17 @@ use crate::{
     Entry, LockMode, RelId, Snapshot, StatementJournal, Stop, Store, Suspended, Tag, Xid, conflicts,
 };
 
+/// The transactions that one phase of a concurrent index command waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// Those that are writing to the table.
+    Writers,
+    /// Those that hold any lock on the table.
+    Users,
+    /// Those that hold a snapshot, regardless of the tables they read.
+    Snapshots,
+}
+
 impl Store {
     /// Returns whether the session's open transaction has changed the schema.
     pub(crate) fn has_catalog_edits(&self, session: SessionId) -> bool {
@@ -33,9 +44,8 @@ impl Store {
         }
     }
 
-    /// Performs one wait phase of `CREATE INDEX CONCURRENTLY`. Waits for the transactions that are
-    /// writing to the table when the phase starts or, if `reads` is set, for all that hold a
-    /// snapshot at that point, regardless of the tables they read.
+    /// Performs one wait phase of `CREATE INDEX CONCURRENTLY` or `DROP INDEX CONCURRENTLY`. Waits for
+    /// the transactions that are `awaited` when the phase starts.
     ///
     /// # Errors
     /// Returns [`Stop::Wait`] if the session must block, or the error that ended the wait.
@@ -46,14 +56,17 @@ impl Store {
         &mut self,
         run: &mut StatementJournal,
         table: RelId,
-        reads: bool,
+        awaited: Awaited,
     ) -> Result<(), Stop> {
         let must_wait_for = |store: &Self, other: SessionId| {
             let modes = store.held_modes(other, Tag::Relation(table));
             let xact = store.xact(other);
             xact.is_open()
                 && match xact.wait.as_ref().map(|wait| wait.tag) {
-                    _ if !reads => conflicts(LockMode::Share).intersects(modes),
+                    _ if awaited == Awaited::Writers => {
+                        conflicts(LockMode::Share).intersects(modes)
+                    }
+                    _ if awaited == Awaited::Users => !modes.is_empty(),
                     // The server does not wait for other concurrent index builds.
                     Some(Tag::Virtual(_)) => false,
                     Some(tag @ Tag::Relation(_)) => store.waits_with_snapshot(other, tag),
@@ -120,6 +133,26 @@ impl Store {
                     )
                 })
         })
+    }
+
+    /// Returns whether a session other than `own` is in the middle of a statement that may have used
+    /// this table. Such a statement is rerun when it continues, and must then get the same plan.
+    ///
+    /// # Errors
+    /// See [`observe_activity`](Self::observe_activity).
+    pub(crate) fn has_suspended_user(
+        &mut self,
+        table: RelId,
+        own: SessionId,
+    ) -> Result<bool, Stop> {
+        self.observe_activity()?;
+        self.record_view_read();
+        let mut others = self.sessions().filter(|other| *other != own);
+        Ok(others.any(|other| {
+            let pending = self.session(other).pending.as_ref();
+            pending.is_some_and(|pending| !pending.journal.waits_for_table())
+                && !self.held_modes(other, Tag::Relation(table)).is_empty()
+        }))
     }
 
     /// Returns the oldest transaction ID in progress and the next one to be assigned. These are

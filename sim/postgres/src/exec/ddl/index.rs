@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, PostgresVersion, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table};
+use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, TEMPORARY, Table};
 use rowlock_sql_postgres::plan::cost::estimated_rows;
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::{PlanError, argument_variables, bind_in_routine, walk};
@@ -13,11 +13,41 @@ use crate::difference::CONCURRENT_UNIQUE_INDEX;
 use crate::exec::constraint::{format_key, written_key};
 use crate::exec::{Exec, Stop};
 use crate::session::state::BlockState;
+use crate::storage::access::Awaited;
 use crate::storage::catalog::{Edit, NewName};
 use crate::{Entry, LockMode, RelId, Tag, compare_values, errors};
 
 /// The search path of the functions that `CREATE INDEX` runs, since PostgreSQL 17.
 const RESTRICTED_PATH: &str = "pg_catalog, pg_temp";
+
+/// The states through which `DROP INDEX CONCURRENTLY` takes an index (`index_drop` in the server).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DropPhase {
+    /// Queries no longer use the index, but writes still maintain it.
+    Invalid,
+    /// Writes ignore the index too.
+    Dead,
+    /// No transaction can know the index any more.
+    Removed,
+}
+
+/// Returns the index that `DROP INDEX CONCURRENTLY` drops in phases, with its table, if there is one.
+/// The server drops an index of a temporary table at once.
+pub(super) fn dropped_in_phases(
+    indexes: &[(Arc<Table>, Arc<str>)],
+    concurrently: bool,
+) -> Option<&(Arc<Table>, Arc<str>)> {
+    let first = indexes.first();
+    first.filter(|(table, _)| concurrently && !table.schema.starts_with(TEMPORARY))
+}
+
+/// Removes the index at a position from the definition of its table.
+fn remove_index(table: &mut Table, at: usize) -> Index {
+    for exclusion in &mut table.exclusions {
+        exclusion.older_indexes -= usize::from(at < exclusion.older_indexes);
+    }
+    table.indexes.remove(at)
+}
 
 impl Exec<'_> {
     /// Executes `CREATE INDEX`.
@@ -90,6 +120,85 @@ impl Exec<'_> {
         Ok(())
     }
 
+    /// Returns 25001 unless `DROP INDEX CONCURRENTLY` is a transaction of its own.
+    pub(super) fn check_concurrent_drop(&self) -> Result<(), DbError> {
+        const COMMAND: &str = "DROP INDEX CONCURRENTLY";
+        if self.store.session(self.session).block != BlockState::Idle {
+            Err(errors::not_in_transaction_block(COMMAND))
+        } else if self.depth > 0 {
+            let message = format!("{COMMAND} cannot be executed from a function");
+            Err(DbError::postgres("25001", message))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Runs the phases of `DROP INDEX CONCURRENTLY`, after which only the name of the index remains.
+    /// Each phase commits separately, and persists if a later one fails. `position` is that of the
+    /// statement.
+    pub(super) fn retire_index(
+        &mut self,
+        table: RelId,
+        name: &str,
+        position: usize,
+    ) -> Result<(), Stop> {
+        // The ID is journaled, because a rerun may no longer find the index.
+        let definition = self.table(table);
+        let index = definition.indexes.iter().find(|i| &*i.name == name);
+        let id = index.map_or(Value::Null, |index| Value::Int(index.id.0.into()));
+        if let Value::Int(id) = self.run.once_value(|| Ok(id))? {
+            self.lock_relation(RelationId(id as u32), LockMode::ShareUpdateExclusive)?;
+        }
+        for phase in [DropPhase::Invalid, DropPhase::Dead, DropPhase::Removed] {
+            if self.run.replay().is_none() {
+                self.enter_drop_phase(table, name, phase, position)?;
+                self.run.record(Entry::Done);
+            }
+            if phase != DropPhase::Removed {
+                self.store
+                    .wait_for_older_transactions(self.run, table, Awaited::Users)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows all sessions the state that an index has in one phase of `DROP INDEX CONCURRENTLY`.
+    fn enter_drop_phase(
+        &mut self,
+        table: RelId,
+        name: &str,
+        phase: DropPhase,
+        position: usize,
+    ) -> Result<(), Stop> {
+        let mut table = Table::clone(&self.table(table));
+        let Some(at) = table.indexes.iter().position(|i| &*i.name == name) else {
+            return Ok(());
+        };
+        let is_unique = table.indexes[at].unique;
+        if self.store.has_suspended_user(table.id, self.session)? {
+            // An index that is not unique affects only query plans, so it can stay for another phase.
+            if !is_unique && phase != DropPhase::Removed {
+                return Ok(());
+            }
+            let feature = "DROP INDEX CONCURRENTLY in the middle of another statement on its table";
+            return Err(DbError::unsupported(feature, Some(position)).into());
+        }
+        if is_unique && phase == DropPhase::Invalid {
+            table.indexes[at].is_valid = false;
+        } else {
+            let index = remove_index(&mut table, at);
+            self.store
+                .ssi_promote_to_table(&table, |rel| rel == index.id);
+            self.store.remove_relation(index.id);
+            table.unfinished_indexes.push(index.name);
+        }
+        self.store
+            .catalog_mut()
+            .publish(&Edit::Table(Arc::new(table)));
+        self.reload_schema();
+        Ok(())
+    }
+
     /// Runs the first phase of `CREATE INDEX CONCURRENTLY` and its waits. The first phase commits
     /// separately and persists if the later ones fail.
     fn begin_concurrent_index(&mut self, table: RelId, index: &Index) -> Result<(), Stop> {
@@ -104,7 +213,7 @@ impl Exec<'_> {
         // Wait once before the build and once before adding the rows written in the meantime.
         for is_built in [false, true] {
             self.store
-                .wait_for_older_transactions(self.run, table, false)?;
+                .wait_for_older_transactions(self.run, table, Awaited::Writers)?;
             if !self.run.is_replaying() {
                 let unique = self.check_unique(&self.table(table), index);
                 if is_built && unique.is_err() {
@@ -114,7 +223,7 @@ impl Exec<'_> {
             }
         }
         self.store
-            .wait_for_older_transactions(self.run, table, true)?;
+            .wait_for_older_transactions(self.run, table, Awaited::Snapshots)?;
         if self.store.has_blocked_writer(table) {
             let description = "finishing CREATE INDEX CONCURRENTLY while another statement has written only \
              some of its rows";
@@ -204,10 +313,7 @@ impl Exec<'_> {
         let Some(at) = table.indexes.iter().position(|i| &*i.name == name) else {
             return Ok(());
         };
-        let index = table.indexes.remove(at);
-        for exclusion in &mut table.exclusions {
-            exclusion.older_indexes -= usize::from(at < exclusion.older_indexes);
-        }
+        let index = remove_index(table, at);
         self.store.drop_relation(self.session, index.id);
         Ok(())
     }

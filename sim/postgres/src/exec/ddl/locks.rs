@@ -16,6 +16,7 @@ use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use super::alter::requires_rewrite;
 use super::column::views_left_by_drops;
+use super::index::dropped_in_phases;
 use super::object::is_initial_owner;
 use crate::LockMode::{
     AccessExclusive, AccessShare, Exclusive, RowExclusive, RowShare, Share, ShareRowExclusive,
@@ -153,7 +154,14 @@ impl Locks<'_> {
             Ddl::DropTables {
                 tables, cascade, ..
             } => self.drop_tables(tables, *cascade),
-            Ddl::DropIndexes { indexes, .. } => self.drop_indexes(indexes),
+            Ddl::DropIndexes {
+                indexes,
+                concurrently,
+                ..
+            } => match dropped_in_phases(indexes, *concurrently) {
+                Some((table, _)) => self.lock(table.id, ShareUpdateExclusive),
+                None => self.drop_indexes(indexes),
+            },
             Ddl::Truncate {
                 tables,
                 restart_identity,

@@ -94,6 +94,9 @@ impl Exec<'_> {
         ddl: &Ddl,
         has_waited: bool,
     ) -> Result<(), Stop> {
+        if matches!(ddl, Ddl::DropIndexes { concurrently, .. } if *concurrently) {
+            self.check_concurrent_drop()?;
+        }
         let Ddl::CreateTable {
             table, sequences, ..
         } = ddl
@@ -235,9 +238,15 @@ impl Exec<'_> {
                 self.drop_tables(tables, *cascade)?;
             }
             Ddl::DropIndexes {
-                indexes, missing, ..
+                indexes,
+                missing,
+                concurrently,
+                position,
             } => {
                 self.report_missing(missing);
+                if let Some((table, name)) = index::dropped_in_phases(indexes, *concurrently) {
+                    self.retire_index(table.id, name, *position)?;
+                }
                 self.drop_indexes(indexes)?;
             }
             Ddl::DropSequences { sequences, missing } => {

@@ -104,10 +104,15 @@ impl Store {
     /// Handles a table rewrite by promoting every lock on the table or its indexes to a lock on the
     /// whole table.
     pub(crate) fn ssi_table_rewritten(&mut self, table: &Table) {
+        let is_of = |rel| rel == table.id || table.indexes.iter().any(|index| index.id == rel);
+        self.ssi_promote_to_table(table, is_of);
+    }
+
+    /// Replaces every lock on a relation that `is_of` selects by a lock on the whole table.
+    pub(crate) fn ssi_promote_to_table(&mut self, table: &Table, is_of: impl Fn(RelId) -> bool) {
         self.ssi_record_conflicts(true);
         for at in 0..self.ssi().xacts.len() {
             let before = &self.ssi().xacts[at].locks;
-            let is_of = |rel| rel == table.id || table.indexes.iter().any(|index| index.id == rel);
             let whole = |lock: &Target| {
                 if is_of(lock.relation()) {
                     Target::Relation(table.id)

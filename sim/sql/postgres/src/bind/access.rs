@@ -159,9 +159,9 @@ fn paths(table: &Table, entry: u32, conditions: &[Conjunct]) -> Vec<Access> {
     scored.into_iter().map(|(_, path)| path).collect()
 }
 
-/// Returns whether the index is not partial or the conditions imply its predicate.
+/// Returns whether the index is valid, and is not partial or the conditions imply its predicate.
 pub(crate) fn is_usable(index: &Index, entry: u32, conditions: &[Conjunct]) -> bool {
-    if let IndexMethod::Unsearched(_) = index.method {
+    if !index.is_valid || matches!(index.method, IndexMethod::Unsearched(_)) {
         return false;
     }
     let Some(predicate) = &index.predicate else {

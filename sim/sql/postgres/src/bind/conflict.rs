@@ -215,7 +215,7 @@ fn is_arbiter(index: &Index, target_keys: &[Expr], predicate: Option<&Expr>) -> 
         && target_keys
             .iter()
             .all(|w| index.keys.iter().any(|k| k.expr == *w));
-    if !index.unique || !keys_match {
+    if !index.unique || !index.is_valid || !keys_match {
         return false;
     }
     match (&index.predicate, predicate) {

@@ -133,6 +133,7 @@ impl Binder<'_> {
             deferred: spec.deferred,
             predicate: None,
             entries_at_build: None,
+            is_valid: true,
             deparsed: Default::default(),
             parent: None,
         });
@@ -434,6 +435,7 @@ impl Binder<'_> {
         }
         let matching = parent.indexes.iter().enumerate().filter(|(_, i)| {
             i.unique
+                && i.is_valid
                 && i.predicate.is_none()
                 && i.keys.len() == columns.len()
                 && i.keys

@@ -11,7 +11,8 @@ use super::from::{name_offset, undefined_relation};
 use super::table::bare_column;
 use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
-use crate::plan::catalog::{EnumType, Relation, RelationId, Sequence, Table};
+use crate::parse::is_concurrent_drop;
+use crate::plan::catalog::{EnumType, Relation, RelationId, Sequence, TEMPORARY, Table};
 use crate::plan::ddl::Ddl;
 use crate::plan::types::{EnumId, Type};
 use crate::plan::{PlanKind, qualified};
@@ -297,6 +298,15 @@ impl Binder<'_> {
         if kind == ast::ObjectType::Schema {
             return self.drop_schemas(if_exists, names, cascade);
         }
+        let concurrently = is_concurrent_drop(self.statement_text());
+        if concurrently && (names.len() > 1 || cascade) {
+            let feature = match names {
+                [_] => "CASCADE",
+                _ => "dropping multiple objects",
+            };
+            let message = format!("DROP INDEX CONCURRENTLY does not support {feature}");
+            return Err(DbError::postgres("0A000", message));
+        }
         let mut missing: Vec<Arc<str>> = Vec::new();
         let mut found = DropTargets::default();
         for name in names {
@@ -331,6 +341,14 @@ impl Binder<'_> {
                 ));
             }
         }
+        if concurrently
+            && let Some((table, name)) = found.indexes.first()
+            && table.partitioned.is_some()
+            && !table.schema.starts_with(TEMPORARY)
+        {
+            let message = format!("cannot drop partitioned index \"{name}\" concurrently");
+            return Err(DbError::postgres("0A000", message));
+        }
         let dependents = self.dependents(&found)?;
         let (ddl, tag) = match kind {
             ast::ObjectType::Table | ast::ObjectType::View | ast::ObjectType::MaterializedView => {
@@ -363,7 +381,8 @@ impl Binder<'_> {
                 Ddl::DropIndexes {
                     indexes: found.indexes,
                     missing,
-                    concurrently: false,
+                    concurrently,
+                    position: self.begin,
                 },
                 "DROP INDEX",
             ),

@@ -125,6 +125,7 @@ impl Binder<'_> {
             deferrable: false,
             deferred: false,
             entries_at_build: None,
+            is_valid: true,
             deparsed: match predicate.as_ref().zip(filter.as_ref()) {
                 Some((tree, bound)) => self.deparse_over(&table, tree, Type::Bool, bound),
                 None => Default::default(),

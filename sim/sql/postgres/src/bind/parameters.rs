@@ -7,7 +7,7 @@ use sqlparser::ast;
 use super::variables::Variables;
 use super::{Binder, Source, Typed, bind_statement, client_columns, constant, error};
 use crate::nesting::with_room;
-use crate::parse::{Statement, StatementKind};
+use crate::parse::{Statement, StatementKind, is_concurrent_drop};
 use crate::plan::catalog::Catalog;
 use crate::plan::expr::Expr;
 use crate::plan::query::Body;
@@ -257,10 +257,16 @@ impl Statement {
             if matches!(**tree, Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_)))
     }
 
-    /// Returns whether this is `CREATE INDEX CONCURRENTLY`.
-    pub fn is_concurrent_index_build(&self) -> bool {
-        matches!(&self.kind, StatementKind::Data(tree)
-            if matches!(&**tree, ast::Statement::CreateIndex(create) if create.concurrently))
+    /// Returns whether this is `CREATE INDEX CONCURRENTLY` or `DROP INDEX CONCURRENTLY`.
+    pub fn is_concurrent_index_command(&self) -> bool {
+        let StatementKind::Data(tree) = &self.kind else {
+            return false;
+        };
+        match &**tree {
+            ast::Statement::CreateIndex(create) => create.concurrently,
+            ast::Statement::Drop { .. } => is_concurrent_drop(&self.text[self.offset..self.end]),
+            _ => false,
+        }
     }
 
     /// Returns whether this is `CREATE TABLE AS`.

@@ -10,6 +10,7 @@ use super::signature::may_identify;
 use super::table::NewTable;
 use super::{Binder, BoundStatement};
 use crate::parse::control::{RelationName, TableLockMode};
+use crate::parse::is_concurrent_drop;
 use crate::parse::outline::{Outline, Verb, outline};
 use crate::plan::catalog::{Column, Relation, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
@@ -63,6 +64,10 @@ impl Binder<'_> {
         if let Some(outline) = &outline
             && let Some(ddl) = self.on_unmodeled(outline)
         {
+            if is_concurrent_drop(self.statement_text()) {
+                let feature = "DROP INDEX CONCURRENTLY of an index that is not modeled";
+                return super::unsupported(feature, self.begin);
+            }
             return Ok(bound_ddl(ddl, outline.tag));
         }
         // A dump creates its event triggers last, and then only refreshes materialized views.

@@ -5,7 +5,9 @@
 use rowlock_model::DbError;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::tokens::{is_keyword, start_of, syntax_error_at_end, syntax_error_near};
+use super::tokens::{
+    Tokens, is_keyword, start_of, syntax_error_at_end, syntax_error_near, tokenize,
+};
 use crate::plan::STAR;
 
 /// Rejects the syntax of other databases, at the same position as PostgreSQL.
@@ -72,6 +74,22 @@ pub(super) fn reject_interval_precision(tokens: &[TokenWithSpan]) -> Result<(), 
         let feature = "an interval constant with a precision";
         Err(DbError::unsupported(feature, Some(start_of(run[0].span))))
     })
+}
+
+const CONCURRENT_DROP: [&str; 3] = ["DROP", "INDEX", "CONCURRENTLY"];
+
+/// Returns whether the single statement in `text` is `DROP INDEX CONCURRENTLY`. Its syntax tree is that
+/// of a plain `DROP INDEX`.
+pub(crate) fn is_concurrent_drop(text: &str) -> bool {
+    tokenize(text).is_ok_and(|all| Tokens::new(text, &all, None).eat_words(&CONCURRENT_DROP))
+}
+
+/// Removes the last keyword of `DROP INDEX CONCURRENTLY`, which `sqlparser` does not support.
+pub(super) fn remove_concurrently(tokens: &mut Vec<TokenWithSpan>) {
+    let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
+    if CONCURRENT_DROP.iter().enumerate().all(|(i, w)| word(i, w)) {
+        tokens.remove(CONCURRENT_DROP.len() - 1);
+    }
 }
 
 /// Removes the planner hints of `CREATE FUNCTION` (`COST`, `ROWS`, `LEAKPROOF`), which `sqlparser`
@@ -275,17 +293,13 @@ pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan>
 
 /// Syntax that PostgreSQL supports but `sqlparser` does not: a keyword sequence and the feature
 /// name to report.
-const UNSUPPORTED_SYNTAX: [(&[&str], &str); 20] = [
+const UNSUPPORTED_SYNTAX: [(&[&str], &str); 19] = [
     (&["CURRENT", "OF"], "WHERE CURRENT OF"),
     (&["IS", "DOCUMENT"], "IS DOCUMENT"),
     (&["ROWS", "FROM"], "ROWS FROM"),
     (&["INCLUDING"], "LIKE .. INCLUDING"),
     (&["EXCLUDING"], "LIKE .. EXCLUDING"),
     (&["BETWEEN", "SYMMETRIC"], "BETWEEN SYMMETRIC"),
-    (
-        &["DROP", "INDEX", "CONCURRENTLY"],
-        "DROP INDEX CONCURRENTLY",
-    ),
     (&["DROP", "EXPRESSION"], "DROP EXPRESSION"),
     (&["DROP", "IDENTITY"], "DROP IDENTITY"),
     (&["SET", "GENERATED"], "SET GENERATED"),

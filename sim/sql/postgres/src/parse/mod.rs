@@ -39,6 +39,7 @@ pub mod tokens;
 pub mod trigger;
 
 use crate::nesting::{self, too_deep};
+pub(crate) use compat::is_concurrent_drop;
 use tokens::{Tokens, start_of, syntax_error_at_end, syntax_error_near};
 
 /// One statement of a SQL string.
@@ -239,6 +240,7 @@ fn parse_one(
     schema::rewrite_clauses(&mut folded);
     compat::alter_attributes_as_columns(&mut folded);
     compat::drop_planner_hints(&mut folded);
+    compat::remove_concurrently(&mut folded);
     compat::quote_row_stars(&mut folded);
     compat::parenthesize_star_operands(&mut folded);
     compat::quantify_pattern_operators(&mut folded);

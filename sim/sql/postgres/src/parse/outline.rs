@@ -415,6 +415,9 @@ impl Outline {
 
     fn drop(&mut self, tokens: &mut Tokens<'_>) -> Option<()> {
         self.object_type(tokens, Verb::Drop)?;
+        if self.kind == ObjectKind::Index && tokens.eat_word("CONCURRENTLY") {
+            self.is_conditional = tokens.eat_words(&["IF", "EXISTS"]);
+        }
         self.name = relation(tokens).ok()?;
         if tokens.eat_word("ON") {
             self.table = Some(relation(tokens).ok()?);

@@ -251,6 +251,9 @@ pub struct Index {
     pub options: Vec<Arc<str>>,
     /// The text of `predicate`.
     pub deparsed: Deparsed,
+    /// `pg_index.indisvalid`. `DROP INDEX CONCURRENTLY` clears it. The index then still rejects
+    /// duplicates, but no query, `ON CONFLICT` clause or new foreign key can use it.
+    pub is_valid: bool,
 }
 
 /// The referential action on child rows when their parent key is deleted or updated.
@@ -466,7 +469,8 @@ pub struct Table {
     pub checks: Vec<Check>,
     /// Indexes in the order of creation.
     pub indexes: Vec<Index>,
-    /// The names of indexes whose `CREATE INDEX CONCURRENTLY` has failed or is still running.
+    /// The names of indexes whose `CREATE INDEX CONCURRENTLY` or `DROP INDEX CONCURRENTLY` has failed
+    /// or is still running, and that have no other effect.
     pub unfinished_indexes: Vec<Arc<str>>,
     /// The `EXCLUDE` constraints.
     pub exclusions: Vec<Exclusion>,

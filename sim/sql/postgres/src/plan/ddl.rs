@@ -156,8 +156,10 @@ pub enum Ddl {
         indexes: Vec<(Arc<Table>, Arc<str>)>,
         /// The names that do not exist.
         missing: Vec<Arc<str>>,
-        /// `CONCURRENTLY`.
+        /// `CONCURRENTLY` (manual, "DROP INDEX"). The statement then names one index.
         concurrently: bool,
+        /// The byte offset of the statement, for errors.
+        position: usize,
     },
     /// `DROP SEQUENCE`.
     DropSequences {

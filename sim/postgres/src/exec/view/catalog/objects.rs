@@ -285,7 +285,7 @@ pub(super) struct IndexEntry<'a> {
     pub(super) table: &'a Table,
     /// The definition, unless only the name is known.
     pub(super) index: Option<&'a Index>,
-    /// False while `CREATE INDEX CONCURRENTLY` runs, and after it has failed.
+    /// False while the index is created or dropped concurrently, and after that has failed.
     pub(super) is_valid: bool,
     pub(super) is_exclusion: bool,
 }
@@ -315,7 +315,14 @@ pub(super) fn indexes(table: &Table) -> Vec<IndexEntry<'_>> {
     let others = with_oids(table, others).into_iter();
     let modeled = table.indexes.iter();
     modeled
-        .map(|index| entry(index.id.0, &*index.name, Some(index), (true, false)))
+        .map(|index| {
+            entry(
+                index.id.0,
+                &*index.name,
+                Some(index),
+                (index.is_valid, false),
+            )
+        })
         .chain(others.map(|(oid, name, flags)| entry(oid, name, None, flags)))
         .collect()
 }

@@ -157,7 +157,7 @@ pub(super) static CATALOGS: &[Definition] = &[
         indisclustered: BOOL = false,
         indisvalid: BOOL = i.is_valid,
         indcheckxmin: BOOL = false,
-        indisready: BOOL = i.is_valid || i.definition().map(|_| false)?,
+        indisready: BOOL = i.is_valid || i.definition().map(|_| true)?,
         indislive: BOOL = true,
         indisreplident: BOOL = i.index
             .is_some_and(|index| i.table.replica_identity == ReplicaIdentity::Index(index.id)),
