@@ -32,6 +32,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         on_postgres("obeys_forced_policies", obeys_forced_policies),
         on_postgres("obeys_the_option", obeys_the_option),
         long(on_postgres("imports_a_setup", imports_a_setup)),
+        on_postgres("imports_a_rejected_function", imports_a_rejected_function),
         on_postgres("imports_roles", imports_roles),
         on_postgres("says_how_to_run_psql", says_how_to_run_psql),
         long(on_postgres("keeps_what_matters", keeps_what_matters)),
@@ -392,6 +393,18 @@ fn imports_a_setup() -> TestResult {
     assert_case(&cases[0], "holds", "scope", "imported from PostgreSQL");
     assert_case(&cases[1], "violated", "notes", "the setup ran on");
     assert_case(&cases[2], "violated", "notes", "the setup ran on");
+    Ok(())
+}
+
+/// The simulator accepts the function and rejects its call, but a dump omits the clause at fault.
+fn imports_a_rejected_function() -> TestResult {
+    let setup = format!(
+        "{TABLE}; CREATE FUNCTION docs() RETURNS SETOF doc LANGUAGE sql
+        SET work_mem TO DEFAULT AS $$ SELECT * FROM doc $$"
+    );
+    let call = scenario("postgres", &setup, "SELECT 1 FROM docs()", INSERT);
+    let (cases, _) = check(&[call], &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "the setup ran on");
     Ok(())
 }
 

@@ -1,7 +1,8 @@
 //! Turns to a temporary server when the simulator cannot check a case.
 //!
 //! A setup that the simulator rejects is run on the server, and the simulator starts again from a
-//! dump of the result. If it rejects that too, or any other SQL, the search moves to the server.
+//! dump of the result. The same is tried if it rejects a statement that names an object of the setup.
+//! If it rejects the dump too, or any other SQL, the search moves to the server.
 
 use std::time::{Duration, Instant};
 
@@ -42,8 +43,8 @@ pub(super) fn may_help(case: &Case) -> bool {
 }
 
 impl Checker<'_> {
-    /// Runs the setup that the simulator has rejected on a temporary server, and searches on the
-    /// simulator from a dump of the result. Adopts that search unless the dump is rejected too.
+    /// Runs the setup on a temporary server, and searches on the simulator from a dump of the result.
+    /// Adopts that search unless the dump itself is rejected.
     pub(super) fn try_imported_setup(&mut self, state: &mut CaseState<'_>) {
         let progress = self.progress;
         let time_limit = Duration::from_millis(self.config.remaining_limits().time_ms);
@@ -55,7 +56,12 @@ impl Checker<'_> {
         let reason = state.objection.clone().unwrap_or_default();
         match proxy.import_setup(&state.case, &interruption(time_limit)) {
             Ok(case) => {
+                let earlier_steps = state.steps;
                 let mut second = self.search_variant(state, &case, true);
+                if second.rejected != Rejected::Nothing {
+                    // A search that only repeats the first must not use up the steps of the server.
+                    state.steps = earlier_steps.max(second.steps);
+                }
                 match second.rejected {
                     Rejected::Nothing => {
                         state.case = case;
@@ -65,7 +71,7 @@ impl Checker<'_> {
                     }
                     Rejected::Setup => {}
                     // The server that takes over needs the original setup, so the case stays.
-                    Rejected::Statement => state.adopt(second),
+                    Rejected::Statement | Rejected::UseOfSetup => state.adopt(second),
                 }
             }
             Err(ProxyError::Unsupported(cause)) => {

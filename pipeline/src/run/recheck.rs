@@ -53,7 +53,8 @@ impl Recheck {
     fn after(last: Option<Recheck>, situation: &Situation) -> Option<Recheck> {
         let is_rejected = situation.rejected != Rejected::Nothing;
         let falls_back = is_rejected && situation.may_fall_back && !situation.has_obstacle;
-        let imports = falls_back && situation.rejected == Rejected::Setup;
+        let involves_setup = matches!(situation.rejected, Rejected::Setup | Rejected::UseOfSetup);
+        let imports = falls_back && involves_setup;
         let candidates = [
             (Recheck::OlderVersion, situation.may_try_older_version),
             (Recheck::ImportSetup, imports),
@@ -321,6 +322,21 @@ mod tests {
         assert_eq!(rechecks(&[BAD_SETUP, BAD_STATEMENT]), [ImportSetup, Server]);
         assert_eq!(rechecks(&[BAD_STATEMENT]), [Server]);
         assert_eq!(rechecks(&[FINAL]), []);
+    }
+
+    #[test]
+    fn a_rejected_use_of_the_setup_is_tried_once_with_the_dump() {
+        let bad_use = Situation {
+            rejected: Rejected::UseOfSetup,
+            ..FINAL
+        };
+        let forbidden = Situation {
+            may_fall_back: false,
+            ..bad_use
+        };
+        assert_eq!(rechecks(&[bad_use, FINAL]), [ImportSetup]);
+        assert_eq!(rechecks(&[bad_use]), [ImportSetup, Server]);
+        assert_eq!(rechecks(&[forbidden]), []);
     }
 
     #[test]

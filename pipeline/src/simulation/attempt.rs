@@ -24,8 +24,12 @@ pub(crate) enum Rejected {
     Nothing,
     /// The simulator rejected SQL of the setup script or the setup command.
     Setup,
-    /// The simulator rejected SQL that ran after the setup.
+    /// The simulator rejected SQL that ran after the setup, and that is not known to name any of its
+    /// objects.
     Statement,
+    /// The simulator does not support a statement that names a table, a view or a routine of the setup.
+    /// The cause may be in the definition of that object.
+    UseOfSetup,
 }
 
 /// The SQL that the programs sent during a search. For each group of identical programs, it has one

@@ -210,7 +210,7 @@ impl<'a> Runner<'a> {
         }
         if let Verdict::Unsupported(unsupported) = &found.verdict {
             let diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
-            let rejected = Rejected::from_owner(unsupported.owner.as_ref());
+            let rejected = super::setup_objects::attribute(unsupported, case, &self.db);
             return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
         super::complete_scope(&mut found, case);

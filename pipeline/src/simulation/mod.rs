@@ -17,6 +17,7 @@ pub(crate) mod next;
 pub(crate) mod permission;
 pub(crate) mod programs;
 mod routines;
+mod setup_objects;
 mod stages;
 
 use std::cell::RefCell;
@@ -240,6 +241,7 @@ fn check_on(
     actors: &Actors<'_>,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
+    let initial = db.clone();
     let explorer = match rowlock_sim::scenario::explorer(case, db, actors) {
         Ok(explorer) => explorer,
         Err(error) => {
@@ -309,7 +311,7 @@ fn check_on(
     match &exploration.verdict {
         Verdict::Unsupported(description) => {
             let diagnostic = diagnose_unsupported(scenario, case, description);
-            let rejected = Rejected::from_owner(description.owner.as_ref());
+            let rejected = setup_objects::attribute(description, case, &initial);
             return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
         Verdict::Holds | Verdict::Vacuous(_) => {

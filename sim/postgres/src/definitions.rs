@@ -7,6 +7,7 @@ use rowlock_model::sql_text::TableName;
 use rowlock_sql_postgres::plan::catalog::{ReferentialAction, Table};
 use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::routine::Routine;
+use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 use rowlock_sql_postgres::plan::walk;
 
 use crate::Postgres;
@@ -21,6 +22,13 @@ impl Postgres {
             body: Some(Arc::clone(&routine.source)),
         });
         let mut definitions = Vec::from_iter(routines);
+        let unmodeled = schema.unmodeled.iter();
+        for function in unmodeled.filter(|object| object.kind == ObjectKind::Function) {
+            definitions.push(Definition::Routine {
+                name: TableName::new(function.schema.as_deref(), &function.name),
+                body: None,
+            });
+        }
         for table in schema.tables.values().filter(|table| !table.is_type) {
             add_relation(table, schema, &mut definitions);
             add_triggers(table, schema, &mut definitions);
