@@ -26,7 +26,7 @@ fn kinds(table: &FaultTable, is_wanted: impl Fn(&FaultRow) -> bool) -> Vec<Fault
 }
 
 /// Names some kinds of faults, as in `a delay, a crash or a dropped connection`.
-fn any_of(kinds: &[FaultKind]) -> String {
+pub(crate) fn any_of(kinds: &[FaultKind]) -> String {
     let nouns = Vec::from_iter(kinds.iter().map(|kind| kind.with_article()));
     match nouns.split_last() {
         Some((last, earlier @ [_, ..])) => format!("{} or {last}", earlier.join(", ")),

@@ -146,3 +146,14 @@ def test_a_server_tries_a_crash_between_a_claim_and_its_handler(tmp_path):
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert result.returncode == 3, result.stdout
     assert "a crash may lose a job" in result.stdout
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_queue_that_leaves_the_simulator_gets_a_short_search(tmp_path):
+    source = CLAIM_BY_DELETING.replace("RETURNING", "WHERE to_tsvector('a') IS NOT NULL RETURNING")
+    status, report = check_queue(tmp_path, source, "--real-server always")
+    assert status == 3, report
+    assert "this check cannot pass" in report
+    assert "to_tsvector" in report
+    assert "budget of 2,000 steps" in report
+    assert "--budget" not in report

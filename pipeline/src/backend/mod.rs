@@ -23,7 +23,9 @@ use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::Reason;
 
 pub(crate) use self::server::{Server, ServerCase};
-pub(crate) use self::server_claim::with_injectable_faults;
+pub(crate) use self::server_claim::{
+    faults_that_prevent_a_pass, short_budget, with_injectable_faults,
+};
 pub(crate) use self::simulator::Simulator;
 use crate::report::Diagnostic;
 use crate::run::real::Servers;

@@ -55,6 +55,9 @@ pub(crate) struct ServerCase {
     pub(crate) test: Option<RecordedTest>,
     /// The steps of the budget that the check has used on the simulator.
     pub(crate) used_steps: u64,
+    /// The steps of the search, if it gets fewer than the rest of the budget. The trials of fixes
+    /// still get that rest.
+    pub(crate) short_budget: Option<Budget>,
 }
 
 impl ServerCase {
@@ -66,6 +69,7 @@ impl ServerCase {
             note: None,
             test: None,
             used_steps: 0,
+            short_budget: None,
         }
     }
 }
@@ -529,10 +533,15 @@ impl Backend for Server<'_> {
         };
         let stop = interruption(options.time_limit, options.deadline);
         let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
-        let meter = self.budget().map(Meter::start);
+        // A short search has an account of its own, which does not include the simulator's steps.
+        let (budget, charged_steps) = match self.searched.short_budget {
+            Some(short) => (Some(short), 0),
+            None => (self.budget(), self.searched.used_steps),
+        };
+        let meter = budget.map(Meter::start);
         let allowance = meter
             .as_ref()
-            .map(|meter| continue_budget(meter, self.searched.used_steps));
+            .map(|meter| continue_budget(meter, charged_steps));
         if let Some(meter) = &meter {
             observer.stage(Some(Stage::on_server(&self.name(), meter)));
         }
@@ -552,7 +561,7 @@ impl Backend for Server<'_> {
                 let mut found = result.exploration.clone();
                 self.qualify(&mut found, result.inner_race.clone());
                 if let Some(meter) = &meter {
-                    found.counts.steps = meter.used();
+                    found.counts.steps = meter.used() + self.searched.used_steps - charged_steps;
                 }
                 if let Some(meter) = meter.as_ref().filter(|_| saved_order.is_none()) {
                     let is_cut_short = is_exhausted && result.limit.is_some();

@@ -12,6 +12,7 @@ use rowlock_scenarios::scenario::When;
 
 use crate::run::Case;
 use crate::simulation::conclusion::SUGGESTED_GROWTH;
+use crate::simulation::meter;
 use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
 
 /// Returns why a kind of fault cannot be injected into programs on a real database, if it cannot.
@@ -39,6 +40,26 @@ pub(crate) fn with_injectable_faults(case: &Case) -> Case {
         bounds: case.bounds.retaining(is_kept),
         ..case.clone()
     }
+}
+
+/// The most steps for which a server searches a check that [cannot pass](faults_that_prevent_a_pass).
+/// They may still find a job that two workers claim.
+const SHORT_SEARCH_STEPS: u64 = 2_000;
+
+/// Returns the kinds of faults that keep a check of the contract of a job queue from passing once it has
+/// left the simulator, because a real server cannot inject them. For any other check, there are none.
+pub(crate) fn faults_that_prevent_a_pass(case: &Case) -> Vec<FaultKind> {
+    let mut kinds = case.bounds.faults();
+    kinds.retain(|kind| case.has_contract() && obstacle(*kind, case.database).is_some());
+    kinds
+}
+
+/// Returns the budget of the search on a server for a check that cannot pass. The check has `budget`, of
+/// which the simulator has taken `used_steps`.
+pub(crate) fn short_budget(budget: Budget, used_steps: u64) -> Budget {
+    let left = meter::with_overdraft(budget).saturating_sub(used_steps);
+    let allowed = budget.steps().map_or(left, |steps| steps.min(left));
+    Budget::Steps(allowed.min(SHORT_SEARCH_STEPS))
 }
 
 /// A run that has left a job unfinished after at least one fault.
@@ -140,7 +161,16 @@ impl Claim<'_> {
                 "a job may be lost even without a fault, since {text}"
             )));
         }
-        if let Some(budget @ Budget::Steps(steps)) = self.exhausted {
+        if self.has_left_simulator && !faults_that_prevent_a_pass(self.case).is_empty() {
+            // No budget would let this check pass. A table has its own advice on the faults.
+            if found.faults.rows.is_empty() {
+                let lead =
+                    "to search with the whole budget for only the faults that a server can check, ";
+                let faults = with_injectable_faults(self.case).bounds.fault_list();
+                let advice = Note::hint(lead).setting_to(Setting::Faults, &faults, "");
+                found.notes.push(advice);
+            }
+        } else if let Some(budget @ Budget::Steps(steps)) = self.exhausted {
             let note = Note::hint(format!(
                 "the {budget} has ended the search; to search further, "
             ));
@@ -251,7 +281,7 @@ impl Claim<'_> {
 
 #[cfg(test)]
 mod tests {
-    use FaultKind::{Crash, Drop};
+    use FaultKind::{Crash, Delay, Drop, Kill, Outage, Shutdown};
     use rowlock_model::scope::Scope;
     use rowlock_scenarios::{Scenario, Source};
 
@@ -290,6 +320,69 @@ mod tests {
         let mut found = Exploration::new(Verdict::Holds, Scope::default());
         claim.conclude(&mut found, &coverage);
         found
+    }
+
+    /// Returns a case of workers, whose scenario has the further keys in `keys`.
+    fn workers(keys: &str) -> Case {
+        let text = format!(
+            "title = 't'\ndatabases = ['postgres']\n\
+             process = [{{ name = 'worker', count = 2, command = ['true'] }}]\n{keys}"
+        );
+        Scenario::parse(Source::new("test.toml", text))
+            .unwrap()
+            .cases[0]
+            .clone()
+    }
+
+    const CONTRACT: &str = "enqueue = 'SELECT {n}'\nhandled = 'job {n} handled'\n";
+
+    fn queue(faults: &str) -> Case {
+        workers(&format!("{CONTRACT}bounds.faults = '{faults}'"))
+    }
+
+    #[test]
+    fn only_a_contract_with_a_fault_that_a_server_lacks_cannot_pass() {
+        let prevented = |case: Case| faults_that_prevent_a_pass(&case);
+        assert_eq!(
+            prevented(workers(CONTRACT)),
+            [Delay, Kill, Outage, Shutdown]
+        );
+        assert_eq!(prevented(queue("crash,delay")), [Delay]);
+        assert_eq!(prevented(queue("crash,drop")), []);
+        assert_eq!(prevented(queue("none")), []);
+        assert_eq!(prevented(workers("bounds.faults = 'delay'")), []);
+    }
+
+    #[test]
+    fn a_short_search_stays_within_the_budget_of_the_check() {
+        for (budget, used, steps) in [
+            (Budget::Steps(30_000), 5_000, 2_000),
+            (Budget::Unlimited, 5_000, 2_000),
+            (Budget::Steps(1_000), 0, 1_000),
+            (Budget::Steps(4_000), 4_500, 500),
+        ] {
+            assert_eq!(short_budget(budget, used), Budget::Steps(steps));
+        }
+    }
+
+    #[test]
+    fn a_larger_budget_is_advised_only_if_the_check_can_pass() {
+        let advice = |case: Case, has_left_simulator| {
+            let claim = Claim {
+                case: &case,
+                has_left_simulator,
+                lacks_feature: false,
+                exhausted: Some(Budget::Steps(2_000)),
+            };
+            let mut found = Exploration::new(Verdict::stopped("no steps"), Scope::default());
+            claim.conclude(&mut found, &FaultCoverage::default());
+            String::from_iter(found.notes.iter().map(Note::to_string))
+        };
+        let hopeless = advice(workers(CONTRACT), true);
+        assert!(!hopeless.contains("to search further"), "{hopeless}");
+        assert!(hopeless.contains("\"crash,drop\""), "{hopeless}");
+        assert!(advice(queue("crash"), true).contains("to search further"));
+        assert!(advice(workers(CONTRACT), false).contains("to search further"));
     }
 
     #[test]

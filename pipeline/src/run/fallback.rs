@@ -23,10 +23,12 @@ use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, Rejected, ReplayHints, Setup, Source,
     schedule_file_name,
 };
-use crate::backend::{SearchOptions, ServerCase, with_injectable_faults};
+use crate::backend::{
+    SearchOptions, ServerCase, faults_that_prevent_a_pass, short_budget, with_injectable_faults,
+};
 use crate::output::file::{self, Access};
 use crate::report::Diagnostic;
-use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict};
+use crate::{Granularity, Note, PlanMode, Scope, Setting, Verdict, fault_table};
 
 /// The time limit of a search of SQL steps that has fallen back to a real server, unless the user has
 /// set one. Such a search can have far too many orders to wait for, and the user has not chosen it
@@ -115,7 +117,8 @@ impl Checker<'_> {
     /// search on the simulator, if that search finished. `used_steps` counts against the budget.
     ///
     /// Features that a real server cannot explore, such as clock advances, are removed from the
-    /// case. If there are any, a search that finds nothing is `incomplete`.
+    /// case. If there are any, a search that finds nothing is `incomplete`. If a check of a job queue
+    /// needs a fault that a server cannot inject, the user is told so at once, and the search is short.
     ///
     /// # Errors
     /// Fails without changing `report` if the server is missing or cannot run the case either.
@@ -144,16 +147,33 @@ impl Checker<'_> {
                     code has neither, set ";
         let advice = (case.has_default_clock && case.bounds.clock > 0)
             .then(|| Note::hint(lead).setting(Setting::ClockBound, " to 0"));
+        let explore = &self.config.explore;
+        let lacking = faults_that_prevent_a_pass(&case);
+        // A replay runs only its saved order, and is not meant to pass.
+        let cannot_pass = !lacking.is_empty() && explore.saved_order.is_none();
+        let short_budget = cannot_pass.then(|| short_budget(explore.budget(&case), used_steps));
+        let consequence = if cannot_pass {
+            let faults = fault_table::any_of(&lacking);
+            format!(", where this check cannot pass, because a real server cannot inject {faults}")
+        } else {
+            String::new()
+        };
         let searched = ServerCase {
             left_out: leave_out(&mut case, self.config),
-            note: Some(format!("continued on {server}: {reason}")),
+            note: Some(format!("continued on {server}{consequence}: {reason}")),
             used_steps,
+            short_budget,
             ..ServerCase::new(case)
         };
         Proxy::check_supported(&with_injectable_faults(&searched.case))
             .map_err(Failure::Environment)?;
         let mut options = SearchOptions::of_check(self.config, selected.case);
-        if searched
+        if let Some(budget) = short_budget {
+            self.progress.notify(&format!(
+                "continuing on {server}{consequence}; looking only for a violation, with a {budget}: \
+                 {reason}"
+            ));
+        } else if searched
             .case
             .processes
             .iter()
