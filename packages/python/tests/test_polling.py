@@ -157,3 +157,11 @@ def test_a_queue_that_leaves_the_simulator_gets_a_short_search(tmp_path):
     assert "to_tsvector" in report
     assert "budget of 2,000 steps" in report
     assert "--budget" not in report
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_server_gets_its_job_after_an_import_that_has_not_helped(tmp_path):
+    source = CLAIM_BY_DELETING.replace("RETURNING", "WHERE to_tsvector('a') IS NOT NULL RETURNING")
+    status, report = check_queue(tmp_path, source, "--real-server always --faults none")
+    assert status == 0, report
+    assert "continued on" in report

@@ -87,7 +87,9 @@ impl Checker<'_> {
             }
             Err(ProxyError::Server(cause)) => state.obstacle = Some(Failure::Environment(cause)),
         }
+        // A search on the server adds the first job to the setup, so it cannot start from this database.
         if state.obstacle.is_none()
+            && state.case.live.enqueue.is_none()
             && let Some(proxy) = self.proxy_for(state)
         {
             proxy.keep_setup();
