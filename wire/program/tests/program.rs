@@ -262,6 +262,31 @@ threading.Event().wait()";
     }
 }
 
+/// Returns a Python program that connects, runs `script`, and then waits for input.
+fn python(script: &str) -> Program {
+    let script = format!(
+        "
+import fcntl, os, socket, struct, threading, time
+stream = socket.create_connection(('127.0.0.1', int(os.environ['PGPORT'])))
+{script}
+stream.recv(1)"
+    );
+    Program::command(vec!["python3".into(), "-c".into(), script], None)
+}
+
+#[test]
+fn no_thread_counts_as_asleep_if_signals_were_directed_before_it_began() {
+    let program = python(
+        "
+F_SETOWN_EX, F_OWNER_TID = 15, 0
+fcntl.fcntl(stream, F_SETOWN_EX, struct.pack('ii', F_OWNER_TID, threading.get_native_id()))
+threading.Thread(target=threading.Event().wait).start()",
+    );
+    if let Some(instance) = idle_with_turns(&program) {
+        assert_eq!(instance.supervisor().unwrap().threads().unwrap().asleep, []);
+    }
+}
+
 #[test]
 fn a_program_keeps_the_original_limit_on_open_files() {
     let mut instance = shell(&format!("ulimit -Sn 200; {}", role("limit")))

@@ -15,6 +15,7 @@ use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
 use super::paths::LOOKUPS;
 use super::redirect::NAMING_CALLS;
+use super::sleepers::F_SETOWN_EX;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 use super::{sqlite, template};
 use crate::Config;
@@ -107,6 +108,9 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
     let has_virtual_time = environment.is_some_and(|environment| environment.has_virtual_time);
     if has_virtual_time {
         rules.extend(CLOCKS.map(|number| (number, vec![])));
+        // This command affects later threads too, so it must be seen even while no thread takes turns.
+        let commands = rules.entry(libc::SYS_fcntl).or_default();
+        commands.push(rule(1, SeccompCmpOp::Eq, F_SETOWN_EX)?);
     } else if has_virtual_timers {
         let readings = MONOTONIC_CLOCKS.map(|clock| rule(0, SeccompCmpOp::Eq, clock));
         let readings = readings.into_iter().collect::<Result<_, _>>()?;

@@ -23,7 +23,7 @@ use super::tracer::Call;
 const FUTEX2_CALLS: RangeInclusive<i64> = 454..=456;
 
 /// The command of `fcntl` that can direct the `SIGIO` of a descriptor at one thread.
-const F_SETOWN_EX: i32 = 15;
+pub(super) const F_SETOWN_EX: i32 = 15;
 
 /// The effect of a system call on sleeping threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +37,6 @@ enum Effect {
     WakesAny,
     /// The call can wake any thread, or move it to another futex, as `FUTEX_CMP_REQUEUE` does.
     MovesAny,
-    /// After the call, the kernel may send signals to a single thread at any time.
-    DirectsSignals,
 }
 
 impl Effect {
@@ -55,7 +53,6 @@ impl Effect {
                 libc::FUTEX_WAKE | libc::FUTEX_WAKE_BITSET => Effect::Wakes(address),
                 _ => Effect::MovesAny,
             },
-            libc::SYS_fcntl if operation == F_SETOWN_EX => Effect::DirectsSignals,
             libc::SYS_exit | libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat => {
                 Effect::WakesAny
             }
@@ -135,11 +132,14 @@ impl Sleepers {
             }
             Effect::WakesAny => self.note_disturbance(call.tid),
             Effect::MovesAny => self.threads.clear(),
-            Effect::DirectsSignals => {
-                self.has_directed_signals = true;
-                self.threads.clear();
-            }
         }
+    }
+
+    /// Notes a call of `fcntl` with [`F_SETOWN_EX`]. The kernel may then send signals to a single thread
+    /// at any time, so no wait is tracked any more.
+    pub(super) fn note_directed_signals(&mut self) {
+        self.has_directed_signals = true;
+        self.threads.clear();
     }
 
     fn add(&mut self, tid: Pid, futex: Option<u64>) {
@@ -223,7 +223,6 @@ mod tests {
             vec![call(WAITER, libc::SYS_read, 0, 0)],
             vec![futex(WAITER, ADDRESS, libc::FUTEX_LOCK_PI)],
             vec![wait, futex(OTHER, ADDRESS, libc::FUTEX_CMP_REQUEUE)],
-            vec![call(OTHER, libc::SYS_fcntl, 3, F_SETOWN_EX), wait],
         ] {
             calls.push(call(OTHER, libc::SYS_write, 1, 0));
             assert!(!sleeps_after(&calls), "{calls:?}");

@@ -29,6 +29,7 @@ use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
 use super::redirect::{self, Listing, Redirection};
+use super::sleepers::F_SETOWN_EX;
 use super::sqlite::separate_connection;
 use super::template::{self, Forker, Role};
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer, polls_without_waiting};
@@ -542,6 +543,11 @@ impl State {
     /// clock readings that the thread has made directly before this call.
     fn dispatch(&mut self, call: &Call, streak: u32) -> nix::Result<Answer> {
         let process = self.thread(call.tid).process;
+        // The handlers below take every `fcntl` for a request about a lock.
+        if call.number == libc::SYS_fcntl && call.args[1] as i32 == F_SETOWN_EX {
+            self.turn.sleepers.note_directed_signals();
+            return Ok(Answer::Proceed);
+        }
         if let Some(answer) = self.answer_for_sqlite(call)? {
             return Ok(answer);
         }

@@ -116,7 +116,7 @@ fn is_for_stream(call: &Call, family: i32) -> bool {
 /// lets the program wake up without an input from Rowlock, while another copy is running.
 fn rules_out_sharing(call: &Call) -> bool {
     match call.number {
-        // The filter selects only those commands of `fcntl` that lock a file.
+        // The filter selects only those commands of `fcntl` that lock a file or direct signals.
         libc::SYS_flock | libc::SYS_fcntl => true,
         // The timeouts of sockets use real time.
         libc::SYS_setsockopt => {
