@@ -2,6 +2,7 @@
 //!
 //! The programs with several threads are this test binary itself, started with `ROLE` set.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
@@ -285,6 +286,83 @@ threading.Thread(target=threading.Event().wait).start()",
     if let Some(instance) = idle_with_turns(&program) {
         assert_eq!(instance.supervisor().unwrap().threads().unwrap().asleep, []);
     }
+}
+
+/// Returns whether the thread of a Python program stops at system calls that need no answer from the
+/// supervisor, after it has run `script`. Returns `None` on a system without supervision.
+fn stops_at_every_call_after(script: &str) -> Option<bool> {
+    const CALLS: u64 = 1_000;
+    let script = format!("{script}\nstream.recv(1)\nfor _ in range({CALLS}): os.getuid()");
+    let mut instance = idle_with_turns(&python(&script))?;
+    let stops = |instance: &Instance| instance.supervisor().unwrap().threads().unwrap().generation;
+    let before = stops(&instance);
+    instance.send(FIRST, b"x");
+    assert_eq!(run_until(&mut instance, |i, _| i.is_idle().unwrap()), []);
+    Some(stops(&instance) - before >= CALLS)
+}
+
+#[test]
+fn a_thread_takes_turns_only_while_another_one_does() {
+    let join = "thread = threading.Thread(); thread.start(); thread.join()";
+    let wait = "threading.Thread(target=threading.Event().wait).start()";
+    for (script, takes_turns) in [
+        (join.to_owned(), false),
+        (format!("{join}\n{wait}"), true),
+        (format!("{join}\n{join}"), false),
+        // The other thread ends while the main thread sleeps.
+        (
+            "threading.Timer(0.001, int).start(); time.sleep(0.003)".to_owned(),
+            false,
+        ),
+        (format!("if not os.fork(): time.sleep(60)\n{join}"), false),
+        (
+            format!("if not os.fork(): {wait}; time.sleep(60)\n{join}"),
+            true,
+        ),
+        (
+            format!("if not os.fork(): {wait}; os.execlp('true', 'true')\nos.wait(); {join}"),
+            false,
+        ),
+    ] {
+        if let Some(stops) = stops_at_every_call_after(&script) {
+            assert_eq!(stops, takes_turns, "{script}");
+        }
+    }
+}
+
+/// With debug assertions, the supervisor also panics if a thread has woken unnoticed.
+#[test]
+fn threads_that_follow_a_single_thread_run_in_the_same_order_every_time() {
+    let program = python(
+        "
+def work(name, barrier):
+    for _ in range(2):
+        os.write(1, name)
+        barrier.wait()
+def run_threads():
+    barrier = threading.Barrier(3)
+    threads = [threading.Thread(target=work, args=(name, barrier)) for name in (b'a', b'b', b'c')]
+    for thread in threads: thread.start()
+    for thread in threads: thread.join()
+    os.write(1, b' ')
+run_threads()
+run_threads()
+time.sleep(0.001)
+run_threads()
+if not os.fork():
+    run_threads()
+    os.execlp('true', 'true')
+os.wait()
+run_threads()",
+    );
+    let mut outputs = BTreeSet::new();
+    for _ in 0..20 {
+        let Some(mut instance) = idle_with_turns(&program) else {
+            return;
+        };
+        outputs.insert(instance.output());
+    }
+    assert_eq!(outputs, BTreeSet::from(["abccab ".repeat(5)]));
 }
 
 #[test]

@@ -13,6 +13,9 @@
 //! that the program is idle. They also wait for each other by spinning, which never ends while the
 //! other thread is held. So the threads of a process take turns unless it has loaded such a
 //! runtime.
+//!
+//! A thread that takes turns stops twice at every system call. It therefore [ceases to take
+//! turns](Scheduling::Alone) once no other thread is left with which it could take them.
 
 use nix::libc;
 use nix::unistd::Pid;
@@ -40,6 +43,10 @@ pub(super) enum Scheduling {
     /// The supervisor keeps the thread stopped until it is selected to run. The value is the signal
     /// to deliver to it then, or 0 for none.
     Held(i32),
+    /// The thread has outlived all others that took turns with it, so the operating system alone
+    /// schedules it. Unlike a `Free` thread, it takes turns again without a new search for a managed
+    /// runtime, which would be slow in a program that creates a thread for each job.
+    Alone,
 }
 
 /// Records which thread may run, among the threads that the supervisor runs one at a time.
@@ -73,7 +80,7 @@ impl Thread {
 impl State {
     /// Decides whether a new thread and its creator run one at a time, or are left to the operating
     /// system because the process has a managed runtime. The runtime is looked for only when a
-    /// process creates its second thread, and later threads inherit the decision.
+    /// process first creates a thread, and later threads inherit the decision.
     pub(super) fn schedule_new_thread(&mut self, creator: Pid, child: Pid) {
         if self.config.environment.is_none() {
             return;
@@ -81,7 +88,9 @@ impl State {
         let scheduling = match self.threads[&creator].scheduling {
             Scheduling::Free if has_managed_runtime(creator) => Scheduling::Managed,
             Scheduling::Managed => Scheduling::Managed,
-            Scheduling::Free | Scheduling::Resumed | Scheduling::Held(_) => Scheduling::Resumed,
+            Scheduling::Free | Scheduling::Resumed | Scheduling::Held(_) | Scheduling::Alone => {
+                Scheduling::Resumed
+            }
         };
         self.thread(creator).scheduling = scheduling;
         self.thread(child).scheduling = scheduling;
@@ -174,7 +183,10 @@ impl State {
             .iter()
             .filter_map(|(tid, thread)| match thread.scheduling {
                 Scheduling::Held(signal) => Some((thread.number, *tid, signal)),
-                Scheduling::Free | Scheduling::Managed | Scheduling::Resumed => None,
+                Scheduling::Free
+                | Scheduling::Managed
+                | Scheduling::Resumed
+                | Scheduling::Alone => None,
             })
     }
 
@@ -185,8 +197,24 @@ impl State {
             && self.threads[&tid].takes_turns()
             && self.held().next().is_none()
         {
-            self.turn.number = self.threads[&tid].number;
-            self.turn.is_vacant = false;
+            self.give_turn(tid);
+        }
+    }
+
+    /// Selects the thread that may run, and ends its turns if no other thread of the program takes any.
+    ///
+    /// The turns do not end as soon as the last other thread exits, because the report of that exit
+    /// races with the stops of the survivor. A turn is given only while the program is idle, and so at
+    /// the same point of every run.
+    fn give_turn(&mut self, tid: Pid) {
+        self.turn.number = self.threads[&tid].number;
+        self.turn.is_vacant = false;
+        let mut others = self.threads.iter().filter(|(other, _)| **other != tid);
+        if others.any(|(_, thread)| thread.takes_turns()) {
+            self.thread(tid).scheduling = Scheduling::Resumed;
+        } else {
+            self.thread(tid).scheduling = Scheduling::Alone;
+            self.turn.sleepers.remove(tid);
         }
     }
 
@@ -200,13 +228,16 @@ impl State {
         let next = self
             .held()
             .min_by_key(|(number, ..)| (*number <= last, *number));
-        if let Some((number, tid, signal)) = next {
-            self.turn.number = number;
-            self.turn.is_vacant = false;
-            self.thread(tid).scheduling = Scheduling::Resumed;
+        let Some((_, tid, signal)) = next else {
+            return;
+        };
+        self.give_turn(tid);
+        if self.threads[&tid].takes_turns() {
             // A thread that was held at the entry of a call makes that call only now.
             self.note_call(tid, signal);
             sys::resume(tid, true, signal);
+        } else {
+            self.resume(tid, signal);
         }
     }
 }
