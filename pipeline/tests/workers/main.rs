@@ -13,6 +13,7 @@ mod poller;
 mod producers;
 mod races;
 mod recovery;
+mod refusals;
 mod shutdowns;
 mod sweeps;
 mod timers;

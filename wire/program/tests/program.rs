@@ -11,6 +11,8 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use rowlock_model::work;
+use rowlock_program::driver::{Driven, Input};
 use rowlock_program::{
     Activity, ConnectionId, Environment, Exit, Files, Instance, Program, ProgramError,
 };
@@ -19,6 +21,12 @@ const FIRST: ConnectionId = ConnectionId(0);
 
 /// The timeout of a poll that must wait for an activity, however slow the machine is.
 const NO_TIMEOUT: Duration = Duration::from_secs(86_400);
+
+const ENVIRONMENT: Environment = Environment {
+    seed: 1,
+    has_virtual_time: true,
+    wall_micros: None,
+};
 
 fn shell(script: &str) -> Program {
     Program::command(["sh", "-c", script].map(String::from).into(), None)
@@ -207,13 +215,8 @@ fn idle_with_turns(program: &Program) -> Option<Instance> {
     if !rowlock_program::is_supervision_available() {
         return None;
     }
-    let environment = Environment {
-        seed: 1,
-        has_virtual_time: true,
-        wall_micros: None,
-    };
     let mut instance = program
-        .start_supervised(Some(environment), false, &Files::real())
+        .start_supervised(Some(ENVIRONMENT), false, &Files::real())
         .unwrap();
     let activities = run_until(&mut instance, |i, _| i.is_idle().unwrap());
     assert_eq!(
@@ -363,6 +366,33 @@ run_threads()",
         outputs.insert(instance.output());
     }
     assert_eq!(outputs, BTreeSet::from(["abccab ".repeat(5)]));
+}
+
+#[test]
+fn each_refused_connection_costs_a_step() {
+    if !rowlock_program::is_supervision_available() {
+        return;
+    }
+    let script = "
+import os, socket, time
+while True:
+    for _ in range(7):
+        socket.socket().connect_ex(('127.0.0.1', int(os.environ['PGPORT'])))
+    time.sleep(1)";
+    let program = Program::command(["python3", "-c", script].map(String::from).into(), None);
+    let mut instance = program
+        .with_server_down(true)
+        .start_supervised(Some(ENVIRONMENT), false, &Files::real())
+        .unwrap();
+    // Each round costs seven refusals and one timer.
+    for _ in 0..2 {
+        let before = work::spent();
+        while !instance.react().unwrap().is_idle {
+            instance.await_change().unwrap();
+        }
+        instance.give(Input::Timer);
+        assert_eq!(work::spent() - before, 8);
+    }
 }
 
 #[test]

@@ -93,6 +93,8 @@ impl Driven for Scripted {
 
     fn react(&mut self) -> Result<Reaction, ProgramError> {
         let mut state = self.process.state();
+        let refusals = state.refusals;
+        state.availability.charge_refusals(refusals);
         Ok(Reaction {
             activities: std::mem::take(&mut state.activities),
             events: std::mem::take(&mut state.events),

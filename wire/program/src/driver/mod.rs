@@ -79,7 +79,8 @@ pub trait Driven: Debug + Send {
     /// Does not wait for its reaction.
     fn give(&mut self, input: Input<'_>);
 
-    /// Returns what the program has done since the last call. Does not wait.
+    /// Returns what the program has done since the last call. Does not wait. If the program is idle,
+    /// this [charges](crate::Availability::charge_refusals) for the connections that an outage has refused.
     ///
     /// # Errors
     ///

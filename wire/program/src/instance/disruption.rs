@@ -1,7 +1,7 @@
 //! Shows a program an outage of its database or its own shutdown, on every backend.
 
 use rowlock_model::client_action::Disruption;
-use rowlock_model::{DbError, Dialect, ErrorClass};
+use rowlock_model::{DbError, Dialect, ErrorClass, work};
 use rowlock_supervisor::REFUSALS_PER_TIMER;
 
 use super::Instance;
@@ -36,6 +36,8 @@ pub struct Availability {
     rejections: u64,
     /// The number of those since a timer of the program last expired.
     recent_rejections: u32,
+    /// The number of refused connections for which a step has been charged.
+    charged_refusals: u64,
 }
 
 impl Availability {
@@ -84,6 +86,14 @@ impl Availability {
     /// up to [`REFUSALS_PER_TIMER`] connections in a row.
     pub fn is_down(&self) -> bool {
         self.stage == Stage::Down
+    }
+
+    /// Charges a step for each new refusal, given the `total` number of connections that were refused while
+    /// the server [was down](Self::is_down). A program needs about as long to handle a refusal as to handle
+    /// an input. A rejected connection is not charged here, because its error is such an input.
+    pub fn charge_refusals(&mut self, total: u64) {
+        work::charge(total - self.charged_refusals);
+        self.charged_refusals = total;
     }
 
     /// Returns whether an outage keeps the program from using its database.

@@ -104,6 +104,13 @@ impl Driven for Instance {
             reaction.is_idle = true;
             // A program that is still running may have written only a part of a line.
             reaction.events = self.take_events();
+            // The number of refusals is the same in every run only once the program is idle.
+            if self.availability.is_down()
+                && let Some(supervisor) = self.process.supervisor()
+            {
+                let refusals = supervisor.usage().refusals;
+                self.availability.charge_refusals(refusals);
+            }
         }
         Ok(reaction)
     }
