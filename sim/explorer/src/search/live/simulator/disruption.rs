@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId};
-use rowlock_model::{Dialect, work};
+use rowlock_model::{Dialect, Value, work};
 
 use super::state::{Episode, Outage, Shutdown, Stage, Stop};
-use crate::runtime::UNHANDLED_SIGNAL_EVENT;
+use crate::runtime::{REFUSALS_EVENT, UNHANDLED_SIGNAL_EVENT};
 use crate::search::live::history::{Reaction, Record};
 use crate::search::live::pace::PUNCTUAL_STEPS;
 use crate::search::live::plan::{OutageForm, Trigger};
@@ -243,6 +243,12 @@ impl Episode<'_> {
                 worker,
                 connections: Vec::new(),
             });
+        }
+        if let Some(event) = self.emitted(worker, REFUSALS_EVENT)
+            && let Value::Int(count) = event.values[0]
+            && let Some(outage) = &mut self.outage
+        {
+            outage.punctual_until = outage.punctual_until.saturating_sub(count as usize);
         }
         let start = self
             .outage

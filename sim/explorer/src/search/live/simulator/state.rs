@@ -125,7 +125,8 @@ pub(super) struct Outage {
     pub(super) restarted: BTreeMap<usize, i64>,
     /// The stages that remain, the next one last.
     pub(super) stages: Vec<Stage>,
-    /// The step until which timers fire on time, since workers count their attempts to connect.
+    /// The step until which timers fire on time, since workers count their attempts to connect. Each
+    /// failed attempt lowers it by one, because a single step can contain many attempts.
     pub(super) punctual_until: usize,
 }
 
