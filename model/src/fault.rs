@@ -210,8 +210,9 @@ pub struct Repetition {
     pub example: Option<Box<Violation>>,
 }
 
-/// The subject of a note in a [row](FaultRow). Such a note describes a reaction to the fault that
-/// violates no property, but that the author of a worker may not expect.
+/// The subject of a note in a [row](FaultRow). Most notes describe a reaction to the fault that
+/// violates no property, but that the author of a worker may not expect. The last two say why the
+/// result of the row is [unknown](FaultRow::is_unknown).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RowNote {
@@ -225,6 +226,11 @@ pub enum RowNote {
     NotListening,
     /// It is unknown whether a worker that has lost a connection still takes jobs.
     UntestedWorker,
+    /// The fault has not struck at the claim, the handler or the acknowledgment of a job, although it is
+    /// possible there. These are the *core points*, at which a fault most often loses or repeats a job.
+    MissingCorePoints,
+    /// An episode with the fault has reached the limit on its steps.
+    EndlessEpisode,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -253,6 +259,12 @@ impl FaultRow {
     /// Returns whether any run had the row's kind of fault.
     pub fn is_checked(&self) -> bool {
         self.orders != Orders::Unsearched || self.episodes > 0 || self.violated.is_some()
+    }
+
+    /// Returns whether the row has no violation, but its runs are too few for a pass.
+    pub fn is_unknown(&self) -> bool {
+        let reasons = [RowNote::MissingCorePoints, RowNote::EndlessEpisode];
+        self.violated.is_none() && reasons.iter().any(|note| self.notes.contains_key(note))
     }
 
     /// Returns whether the row rests only on a search that has left out later polls. Such a search

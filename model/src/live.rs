@@ -40,9 +40,8 @@ pub struct LiveCounts {
     /// The number of episodes (random batches of jobs and faults) that have ended, or have violated
     /// a property.
     pub episodes: u64,
-    /// An estimate of the further [steps](crate::work) that would have been needed to inject each
-    /// kind of fault at every write and event. It is 0 if the budget was large enough.
-    pub missing_steps: u64,
+    /// The number of *rounds*. A round is one advance of the clock, with everything that it wakes.
+    pub rounds: u64,
     /// The number of jobs that were enqueued.
     pub jobs: u64,
     /// The number of events and calls to services that show work on a job.
@@ -105,7 +104,7 @@ impl LiveCounts {
     /// the workers.
     pub fn add(&mut self, other: &LiveCounts) {
         self.episodes += other.episodes;
-        self.missing_steps += other.missing_steps;
+        self.rounds += other.rounds;
         self.jobs += other.jobs;
         self.events += other.events;
         self.counted.extend(other.counted.iter().cloned());

@@ -17,6 +17,7 @@ use crate::plan::PlanCoverage;
 use crate::property::Property;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
+use crate::work::StageCost;
 
 /// The maximum numbers of faults, retries, sleeps and similar events in each run that a search
 /// explores. A verdict says nothing about runs that exceed these bounds.
@@ -204,6 +205,9 @@ pub struct Counts {
     /// The number of [steps](crate::work) of its budget that a check of programs has used.
     #[serde(default)]
     pub steps: u64,
+    /// How the stages of a check of programs on a simulator have shared those steps, in their order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<StageCost>,
     /// The number of schedules run in random mode.
     pub executions: u64,
     /// The number of transitions in which a statement blocked on another session.

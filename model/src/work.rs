@@ -75,6 +75,19 @@ impl fmt::Display for Budget {
     }
 }
 
+/// The work of one stage of a check of programs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageCost {
+    /// What the stage does, such as `searching without a fault`.
+    pub activity: String,
+    /// The number of [steps](self) that it has used.
+    pub steps: u64,
+    /// The number of [rounds](crate::live::LiveCounts::rounds) in its episodes, which is 0 for a search.
+    pub rounds: u64,
+    /// The number of times that its episodes have started a program, which is 0 for a search.
+    pub starts: u64,
+}
+
 /// Adds `steps` to the work that this thread has done.
 pub fn charge(steps: u64) {
     SPENT.set(spent() + steps);

@@ -109,7 +109,7 @@ export interface Options {
   faults?: string;
   /**
    * The amount of work that the check may do, in steps. A step is one reply or timer that the program
-   * gets. The default is 20,000 for `check` and `assertNoViolation` (30,000 with all kinds of faults),
+   * gets. The default is 20,000 for `check` and `assertNoViolation` (30,000 with `handled` or all kinds of faults),
    * and 200,000 for the other assertions.
    */
   budget?: number | "unlimited";

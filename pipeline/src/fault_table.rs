@@ -96,15 +96,24 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
     Verdict::Incomplete(IncompleteReason::NoViolation(headline))
 }
 
-/// Returns the verdict `incomplete` if no run had some kind of fault that the table has a row for,
-/// with a note that names the faults of `bounds` with which the check would pass.
-pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict, Note)> {
+/// Returns the verdict `incomplete` if no run had some kind of fault that the table has a row for, or if a
+/// row is [unknown](FaultRow::is_unknown). In the first case, a note names the faults of `bounds` with which
+/// the check would pass.
+pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict, Option<Note>)> {
     let missing = kinds(table, |row| !row.is_checked());
-    (!missing.is_empty()).then(|| {
-        let reason = format!("nothing was violated, but no run had {}", any_of(&missing));
-        let advice = advice_on_unchecked("to accept what was checked, ", table, bounds);
-        (Verdict::stopped(reason), advice)
-    })
+    let unknown = table.rows.iter().filter(|row| row.is_unknown());
+    let unknown = Vec::from_iter(unknown.map(|row| row.fault.map_or("none", FaultKind::name)));
+    let mut reasons = Vec::new();
+    if !missing.is_empty() {
+        reasons.push(format!("no run had {}", any_of(&missing)));
+    }
+    if !unknown.is_empty() {
+        reasons.push(format!("the result is unknown for `{}`", unknown.join(",")));
+    }
+    let advice = (!missing.is_empty() && unknown.is_empty())
+        .then(|| advice_on_unchecked("to accept what was checked, ", table, bounds));
+    let reason = format!("nothing was violated, but {}", reasons.join(", and "));
+    (!reasons.is_empty()).then(|| (Verdict::stopped(reason), advice))
 }
 
 /// Continues `lead` with the advice to allow only those faults of `bounds` that some run has had.
@@ -141,7 +150,7 @@ pub(crate) fn advice_on_violations(
 #[cfg(test)]
 mod tests {
     use FaultKind::{Crash, Delay, Kill};
-    use rowlock_model::fault::Repetition;
+    use rowlock_model::fault::{Repetition, RowNote};
 
     use super::*;
 
@@ -247,7 +256,23 @@ mod tests {
         assert_eq!(shortfall(&table(&FaultKind::ALL), &all_faults()), None);
         let (verdict, note) = shortfall(&table(&[Delay, Kill]), &all_faults()).unwrap();
         assert!(!verdict.is_clean_sample());
+        let note = note.unwrap();
         assert!(note.to_string().contains("\"delay,kill\""), "{note}");
+    }
+
+    #[test]
+    fn a_row_without_its_core_points_rules_out_a_pass() {
+        let mut table = table(&FaultKind::ALL);
+        let crashes = table.row(Some(Crash));
+        crashes.add_note(RowNote::MissingCorePoints, String::new());
+        let (verdict, advice) = shortfall(&table, &all_faults()).unwrap();
+        assert!(
+            verdict
+                .to_string()
+                .ends_with("the result is unknown for `crash`"),
+            "{verdict}"
+        );
+        assert_eq!(advice, None);
     }
 
     #[test]

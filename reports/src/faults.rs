@@ -30,6 +30,7 @@ fn result(table: &FaultTable, row: &FaultRow) -> String {
             "TWICE".to_owned()
         }
         (Some(property), _) => format!("violated: {property}"),
+        (None, _) if row.is_unknown() => "unknown".to_owned(),
         (None, _) if !row.is_checked() => String::new(),
         (None, Some(repetition)) => match repetition.pause_ms {
             Some(ms) => format!("twice after a delay of {}", rough_duration_text(ms)),
@@ -203,6 +204,7 @@ impl RowObject {
             fault: name(row),
             result: match (&row.violated, &row.repetition) {
                 (Some(_), _) => "violated",
+                (None, _) if row.is_unknown() => "unknown",
                 (None, _) if !row.is_checked() => "not-checked",
                 (None, Some(_)) => "repeated",
                 (None, None) => "no-violation",

@@ -384,7 +384,7 @@ impl Explorer {
     /// possible verdict is [`NoViolation`](Verdict::NoViolation).
     ///
     /// The default is 200,000 for [`assert_holds`](Self::assert_holds) and
-    /// [`assert_violated`](Self::assert_violated), and otherwise 20,000, or 30,000 with all kinds of faults.
+    /// [`assert_violated`](Self::assert_violated), and otherwise 20,000, or 30,000 with `handled` or all kinds of faults.
     pub fn budget(mut self, steps: u32) -> Explorer {
         self.scenario.keys.set("budget", steps);
         self

@@ -224,11 +224,11 @@ impl Claim<'_> {
                     Verdict::stopped(format!("a job was left unfinished after {}", job.cause));
                 let lead = "that job is lost unless your queue takes it back later, as with a lease; \
                             only if it does, or if you accept the loss, ";
-                advice = fault_table::advice_on_unchecked(lead, &table, &case.bounds);
+                advice = Some(fault_table::advice_on_unchecked(lead, &table, &case.bounds));
             }
             found.verdict = verdict;
             found.notes.extend(self.obstacles());
-            found.notes.push(advice);
+            found.notes.extend(advice);
         } else if !is_complete || !table.rows.iter().all(is_proved) {
             found.verdict = fault_table::pass(&table);
             if let Verdict::Incomplete(IncompleteReason::NoViolation(headline)) = &mut found.verdict

@@ -237,17 +237,19 @@ fn limit_proof(found: &mut Exploration, table: &FaultTable, case: &Case) {
         && let Some((verdict, advice)) = fault_table::shortfall(&unsearched, &case.bounds)
     {
         found.verdict = verdict;
-        found.notes.push(advice);
+        found.notes.extend(advice);
     }
 }
 
 /// Derives the verdict of a partial result from `table`, and attaches the table if it says more than
 /// the verdict and the scope do.
 fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Budget) {
-    if found.verdict.is_clean_sample() {
+    // The proof of a search covers one job, and no outage or shutdown.
+    let has_unknown_row = table.rows.iter().any(FaultRow::is_unknown);
+    if found.verdict.is_clean_sample() || (found.verdict == Verdict::Holds && has_unknown_row) {
         let (verdict, advice) = fault_table::shortfall(&table, &case.bounds).unzip();
         found.verdict = verdict.unwrap_or_else(|| fault_table::pass(&table));
-        found.notes.extend(advice);
+        found.notes.extend(advice.flatten());
         found.scope.omissions.insert(budget.to_string());
     }
     if found.verdict == Verdict::Holds {
@@ -279,6 +281,7 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::fault::RowNote;
     use rowlock_model::leftover::Leftover;
     use rowlock_reports::Diagnostic;
 
@@ -324,6 +327,22 @@ mod tests {
 
     fn headline(keys: &str, stages: Stages) -> String {
         conclude(&case(keys), stages).summary()
+    }
+
+    #[test]
+    fn a_proof_does_not_pass_with_an_unknown_row() {
+        let case = case(QUEUE);
+        let mut table = fault_table::empty(&case.bounds, true);
+        for row in &mut table.rows {
+            row.orders = Orders::All;
+        }
+        table
+            .row(None)
+            .add_note(RowNote::EndlessEpisode, String::new());
+        let mut found = Exploration::new(Verdict::Holds, Scope::default());
+        add_table(&mut found, table, &case, Budget::default());
+        let verdict = found.verdict.to_string();
+        assert!(verdict.ends_with("unknown for `none`"), "{verdict}");
     }
 
     #[test]

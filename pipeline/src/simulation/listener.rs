@@ -1,14 +1,17 @@
 //! What a check of programs tells its caller while it is still running.
 
 use std::fmt;
+use std::time::Instant;
 
+use rowlock_explorer::{Extent, Series};
 use rowlock_model::fault::FaultKind;
+use rowlock_model::live::rough_duration_text;
 use rowlock_model::number::with_separators;
 use rowlock_model::work::Budget;
 use rowlock_program::gauge::Gauge;
 
 use super::attempt::Attempt;
-use super::meter::Meter;
+use super::meter::{Meter, with_overdraft};
 use crate::Bounds;
 
 /// Is told what a check of programs does. `()` ignores it.
@@ -26,9 +29,17 @@ impl Listener for () {}
 /// moment, as in `searching without a fault (18,200 of 20,000 steps left)`.
 #[derive(Clone, Debug)]
 pub struct Stage {
-    activity: String,
+    pub(super) activity: String,
     budget: Budget,
+    /// The steps that the check has used.
     used: Gauge,
+    /// The steps that the check had used when `budget` began to count.
+    earlier: u64,
+    /// The number of used steps at which the stage ends at the latest.
+    limit: u64,
+    /// If the stage may [extend](Meter::is_extended) the check: when the check began, and an estimate of the
+    /// steps that it will have used when all rows have their core points.
+    extension: Option<(Instant, u64)>,
 }
 
 impl Stage {
@@ -41,14 +52,43 @@ impl Stage {
         Stage::new(activity, meter)
     }
 
-    /// Describes a series of episodes with this kind of fault.
-    pub(super) fn series(fault: Option<FaultKind>, is_sweep: bool, meter: &Meter) -> Stage {
-        let activity = match fault.map(FaultKind::with_article) {
-            None => "trying random orders without a fault".to_owned(),
-            Some(noun) if is_sweep => format!("trying {noun} at each point"),
-            Some(noun) => format!("trying {noun} at random"),
+    /// Describes a series of episodes, which may use `steps` steps at most.
+    pub(super) fn series(series: Series, steps: u64, meter: &Meter) -> Stage {
+        let activity = match (series.fault.map(FaultKind::with_article), series.extent) {
+            (None, Extent::Profile) => "following a job".to_owned(),
+            (None, _) => "trying orders without a fault".to_owned(),
+            (Some(noun), Extent::CorePoints) => format!("trying {noun} at the core points"),
+            (Some(noun), Extent::AllPoints) => format!("trying {noun} at each point"),
+            (Some(noun), _) => format!("trying {noun} at random"),
         };
-        Stage::new(activity, meter)
+        Stage {
+            limit: meter.used() + steps,
+            ..Stage::new(activity, meter)
+        }
+    }
+
+    /// Adds the estimate that the core points of all rows need `steps` further steps. It is shown once an
+    /// extended check has spent its budget.
+    pub(super) fn expecting(self, steps: u64, meter: &Meter) -> Stage {
+        let end = meter.core_limit().min(meter.used() + steps);
+        Stage {
+            extension: meter.is_extended.then_some((meter.started, end)),
+            ..self
+        }
+    }
+
+    /// Describes the shrinking of a counterexample that this stage has found, which has `steps` of its own.
+    pub(super) fn shrinking(&self, steps: u64) -> Stage {
+        rowlock_program::gauge::publish();
+        let earlier = self.used.steps();
+        Stage {
+            activity: "shortening the counterexample".to_owned(),
+            budget: Budget::Steps(steps),
+            used: self.used.clone(),
+            earlier,
+            limit: earlier + steps,
+            extension: None,
+        }
     }
 
     /// Describes a search on a real database, which covers the kinds of faults one after another.
@@ -61,6 +101,9 @@ impl Stage {
             activity,
             budget: meter.budget,
             used: meter.gauge.clone(),
+            earlier: 0,
+            limit: with_overdraft(meter.budget),
+            extension: None,
         }
     }
 }
@@ -70,14 +113,30 @@ impl fmt::Display for Stage {
         let activity = &self.activity;
         let used = self.used.steps();
         match self.budget.steps() {
-            Some(all) => {
-                let left = with_separators(all.saturating_sub(used));
-                write!(
+            Some(all) if used - self.earlier <= all => write!(
+                f,
+                "{activity} ({} of {} steps left)",
+                with_separators(all - (used - self.earlier)),
+                with_separators(all)
+            ),
+            Some(_) => match self.extension {
+                Some((started, end)) => {
+                    // A stage that outlasts the estimate is taken to be nine tenths done.
+                    let left = end.saturating_sub(used).max(used / 10);
+                    let millis = started.elapsed().as_millis() as u64 * left / used;
+                    write!(
+                        f,
+                        "{activity} (going on beyond the budget until every row has its core points; \
+                         about {} left)",
+                        rough_duration_text(millis.next_multiple_of(1_000))
+                    )
+                }
+                None => write!(
                     f,
-                    "{activity} ({left} of {} steps left)",
-                    with_separators(all)
-                )
-            }
+                    "{activity} (finishing beyond the budget; at most {} steps left)",
+                    with_separators(self.limit.saturating_sub(used))
+                ),
+            },
             None => write!(f, "{activity} ({} steps so far)", with_separators(used)),
         }
     }
@@ -87,15 +146,44 @@ impl fmt::Display for Stage {
 mod tests {
     use super::*;
 
+    fn crashes(extent: Extent, meter: &Meter) -> Stage {
+        let series = crate::simulation::live::tests::crashes(extent);
+        Stage::series(series, meter.left_with_overdraft(), meter)
+    }
+
+    fn text_after(steps: u64, stage: &Stage) -> String {
+        rowlock_model::work::charge(steps);
+        rowlock_program::gauge::publish();
+        stage.to_string()
+    }
+
     #[test]
     fn a_stage_shows_the_steps_that_are_left_when_it_is_displayed() {
         let meter = Meter::start(Budget::Steps(2_000));
-        let stage = Stage::series(Some(FaultKind::Crash), true, &meter);
-        rowlock_model::work::charge(150);
-        rowlock_program::gauge::publish();
+        let stage = crashes(Extent::AllPoints, &meter);
         assert_eq!(
-            stage.to_string(),
+            text_after(150, &stage),
             "trying a crash at each point (1,850 of 2,000 steps left)"
+        );
+        assert_eq!(
+            text_after(2_000, &stage),
+            "trying a crash at each point (finishing beyond the budget; at most 350 steps left)"
+        );
+        assert_eq!(
+            text_after(100, &stage.shrinking(300)),
+            "shortening the counterexample (200 of 300 steps left)"
+        );
+    }
+
+    #[test]
+    fn an_extended_check_says_that_it_goes_on() {
+        let mut meter = Meter::start(Budget::Steps(2_000));
+        meter.is_extended = true;
+        let stage = crashes(Extent::CorePoints, &meter).expecting(6_000, &meter);
+        let text = text_after(3_000, &stage);
+        assert!(
+            text.contains("until every row has its core points; about"),
+            "{text}"
         );
     }
 }

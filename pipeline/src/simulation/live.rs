@@ -48,6 +48,12 @@ pub(super) fn has_property(case: &Case, options: &ExploreOptions) -> bool {
         || guarantees(case, options).any(|guarantee| is_checkable(&guarantee))
 }
 
+/// Returns whether each row in the table of a case needs its fault at the claim, the handler and the
+/// acknowledgment of a job.
+pub(super) fn has_core_points(case: &Case) -> bool {
+    case.has_contract() && case.live.enqueue.is_some()
+}
+
 /// Returns whether the result of one series (a batch of random episodes) decides the whole check,
 /// so that later series are irrelevant. That is so for any result other than finishing without a
 /// violation.
@@ -111,19 +117,16 @@ impl<'a> Runner<'a> {
         })
     }
 
-    /// Runs one series.
-    pub(super) fn series(&self, series: Series, on_progress: &mut OnProgress<'_>) -> Attempt {
-        self.run_series(series, false, on_progress)
-    }
-
     /// Runs a series. If `sends_pings` is true, the workers' pings reach the server even in a case
     /// without faults. A series that turns out to need that, as after an idle timeout, is repeated.
-    /// If the options have a saved order, the series consists of its episodes.
+    /// If the options have a saved order, the series consists of its episodes. `on_shrinking` is told how
+    /// many steps the shrinking of a counterexample may take.
     pub(super) fn run_series(
         &self,
         series: Series,
         sends_pings: bool,
         on_progress: &mut OnProgress<'_>,
+        on_shrinking: &dyn Fn(u64),
     ) -> Attempt {
         let Runner {
             scenario,
@@ -191,7 +194,7 @@ impl<'a> Runner<'a> {
                     (found, None)
                 })
         } else {
-            explorer.live(series, &self.profile, on_progress)
+            explorer.live(series, &self.profile, on_progress, on_shrinking)
         };
         let (mut found, episodes) = match result {
             Ok(result) => result,
@@ -206,7 +209,8 @@ impl<'a> Runner<'a> {
         if workers.iter().any(|(_, runs)| runs.may_have_wrong_ping()) {
             // End the processes of these workers before the next ones start.
             drop(workers);
-            return self.run_series(series, true, on_progress);
+            self.profile.undo_series();
+            return self.run_series(series, true, on_progress, on_shrinking);
         }
         if let Verdict::Unsupported(unsupported) = &found.verdict {
             let diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
@@ -363,15 +367,16 @@ fn command_producer(
 /// Combines the results of the series (batches of random episodes), given in order, into the result
 /// of the check. That is the result of the first [decisive](is_decisive) series, such as one with a
 /// violation, with the table of all. `has_evidence` says whether a search has already shown that the
-/// check is not vacuous.
+/// check is not vacuous, and `profile` knows which points the series have reached together.
 ///
 /// # Panics
 /// Panics if there is no series.
 pub(super) fn combine(
     case: &Case,
     options: &ExploreOptions,
-    attempts: impl IntoIterator<Item = Attempt>,
+    attempts: impl IntoIterator<Item = (Series, Attempt)>,
     has_evidence: bool,
+    profile: &WorkerProfile,
 ) -> Attempt {
     let mut counts = Counts::default();
     let mut live = LiveCounts::default();
@@ -379,7 +384,8 @@ pub(super) fn combine(
     let mut last = None;
     let mut notes = Vec::new();
     let mut is_decided = false;
-    for attempt in attempts {
+    let mut cut_short = Vec::new();
+    for (series, attempt) in attempts {
         let decides = is_decisive(&attempt);
         let mut found = match attempt.outcome {
             CaseOutcome::Done(found, _) => found,
@@ -394,6 +400,8 @@ pub(super) fn combine(
         // A series that was cut short may have been about to lose a job, so its row must not pass.
         if !decides || found.verdict.violation().is_some() {
             table.add(std::mem::take(&mut found.faults));
+        } else if series.is_sweep() {
+            cut_short.push(series.fault);
         }
         if !is_decided {
             notes.retain(|note| !decides && !found.notes.contains(note));
@@ -403,6 +411,14 @@ pub(super) fn combine(
         is_decided |= decides;
     }
     let (mut found, conditions) = last.expect("a check has a series");
+    table
+        .rows
+        .retain(|row| row.violated.is_some() || !cut_short.contains(&row.fault));
+    // A single series is not meant to fill the table.
+    profile.add_coverage(
+        &mut table,
+        has_core_points(case) && options.series.is_none(),
+    );
     if found.verdict.is_clean_sample() {
         let is_shown = has_evidence && has_property(case, options);
         match vacuity(case, options, &live).filter(|_| !is_shown) {
@@ -525,6 +541,8 @@ fn vacuity(
 
 #[cfg(test)]
 pub(super) mod tests {
+    use rowlock_explorer::Extent;
+    use rowlock_model::fault::FaultKind;
     use rowlock_model::live::LiveScope;
     use rowlock_model::schedule::Schedule;
     use rowlock_scenarios::Source;
@@ -568,11 +586,36 @@ pub(super) mod tests {
         assert_eq!(enqueue_hint(&case("enqueue = 'SELECT 1'"), &options), None);
     }
 
+    /// Returns the parameters of a series with crashes.
+    pub(in crate::simulation) fn crashes(extent: Extent) -> Series {
+        Series {
+            seed: 1,
+            number: 2,
+            fault: Some(FaultKind::Crash),
+            extent,
+            steps: 0,
+            core_steps: 0,
+            budget_left: 0,
+            shrinking_steps: 0,
+        }
+    }
+
     #[test]
-    fn a_series_that_was_cut_short_adds_nothing_to_the_table() {
-        let mut stopped = series(Verdict::stopped("interrupted"));
-        stopped.found_mut().unwrap().faults.row(None).episodes = 3;
-        let combined = combine(&case(NEVER), &ExploreOptions::default(), [stopped], false);
+    fn the_row_of_a_series_that_was_cut_short_is_not_checked() {
+        let with_crashes = |extent, verdict| {
+            let mut attempt = series(verdict);
+            let table = &mut attempt.found_mut().unwrap().faults;
+            table.row(Some(FaultKind::Crash)).episodes = 3;
+            (crashes(extent), attempt)
+        };
+        let passed = Verdict::Incomplete(IncompleteReason::NoViolation(String::new()));
+        let attempts = [
+            with_crashes(Extent::CorePoints, passed),
+            with_crashes(Extent::AllPoints, Verdict::stopped("interrupted")),
+        ];
+        let options = ExploreOptions::default();
+        let profile = WorkerProfile::default();
+        let combined = combine(&case(NEVER), &options, attempts, false, &profile);
         assert_eq!(combined.found().unwrap().faults.rows, []);
     }
 }

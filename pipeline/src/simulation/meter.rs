@@ -1,15 +1,25 @@
 //! Keeps the account of the [steps](work) that one check of programs has used.
 
-use rowlock_model::work::{self, Allowance, Budget};
+use std::cell::RefCell;
+use std::time::Instant;
+
+use rowlock_model::work::{self, Allowance, Budget, StageCost};
 use rowlock_program::gauge::{Attachment, Gauge};
 
 /// More steps than any check can use.
 const ENDLESS: u64 = u64::MAX / 4;
 
+/// How many times its budget an [extended](Meter::is_extended) check may use.
+const EXTENSION: u64 = 5;
+
 /// The account of one check. Its methods must not be called while another [`Allowance`] is in force.
 #[derive(Debug)]
 pub(crate) struct Meter {
     pub(crate) budget: Budget,
+    /// Whether the check continues beyond its budget until every row of its table has its core points.
+    pub(super) is_extended: bool,
+    pub(super) started: Instant,
+    stages: RefCell<Vec<StageCost>>,
     /// An allowance that never runs out. What is missing from it is what the check has used.
     _all: (Allowance, Attachment),
     /// The steps that the check has used, for the display of progress.
@@ -21,6 +31,9 @@ impl Meter {
         let gauge = Gauge::default();
         Meter {
             budget,
+            is_extended: false,
+            started: Instant::now(),
+            stages: RefCell::default(),
             _all: (Allowance::extra(ENDLESS), gauge.attach()),
             gauge,
         }
@@ -39,6 +52,46 @@ impl Meter {
     /// order to finish an episode or to refine a violation.
     pub(crate) fn left_with_overdraft(&self) -> u64 {
         with_overdraft(self.budget).saturating_sub(self.used())
+    }
+
+    /// Returns the steps that remain for the core points of the table.
+    pub(super) fn left_for_core_points(&self) -> u64 {
+        self.core_limit().saturating_sub(self.used())
+    }
+
+    /// Returns the number of steps after which no further episode at a core point begins.
+    pub(super) fn core_limit(&self) -> u64 {
+        self.total() * if self.is_extended { EXTENSION } else { 1 }
+    }
+
+    /// Returns the number of steps by which the check may overdraw its budget.
+    pub(super) fn overdraft(&self) -> u64 {
+        with_overdraft(self.budget) - self.total()
+    }
+
+    /// Adds `cost` to the stage with the same activity, or else appends it.
+    pub(super) fn add_stage(&self, cost: StageCost) {
+        let mut stages = self.stages.borrow_mut();
+        match stages.iter_mut().find(|it| it.activity == cost.activity) {
+            Some(stage) => {
+                stage.steps += cost.steps;
+                stage.rounds += cost.rounds;
+                stage.starts += cost.starts;
+            }
+            None if cost.steps > 0 => stages.push(cost),
+            None => {}
+        }
+    }
+
+    /// Returns the stages so far, whose steps add up to those that the check has [used](Self::used).
+    pub(super) fn stages(&self) -> Vec<StageCost> {
+        let named: u64 = self.stages.borrow().iter().map(|stage| stage.steps).sum();
+        self.add_stage(StageCost {
+            activity: "comparing runs of the programs".to_owned(),
+            steps: self.used().saturating_sub(named),
+            ..StageCost::default()
+        });
+        self.stages.borrow().clone()
     }
 
     fn total(&self) -> u64 {

@@ -142,11 +142,16 @@ impl ExploreOptions {
             .unwrap_or(Budget::Steps(default))
     }
 
-    /// Returns the number of steps that the default budget has in addition for the sweep. Outages and
-    /// shutdowns restart many workers, which would leave the other kinds of faults too few steps.
+    fn has_default_budget(&self, case: &Case) -> bool {
+        self.budget.or(case.live.budget).is_none()
+    }
+
+    /// Returns the number of steps that the default budget has in addition for the sweep. Every row in the
+    /// table of a job queue needs them. So does a check with all kinds of faults, because outages and
+    /// shutdowns restart many workers.
     fn sweep_reserve(&self, case: &Case) -> u64 {
-        let is_needed = self.budget.or(case.live.budget).is_none()
-            && case.bounds.faults() == FaultKind::ALL
+        let is_needed = self.has_default_budget(case)
+            && (case.has_contract() || case.bounds.faults() == FaultKind::ALL)
             && !case.has_programs_on_sqlite();
         u64::from(is_needed) * Budget::DEFAULT_STEPS / 2
     }

@@ -9,7 +9,7 @@ use rowlock_engine::{interrupt, limits};
 use rowlock_explorer::OnProgress;
 use rowlock_model::fault::Orders;
 use rowlock_model::leftover::LeftoverKind;
-use rowlock_model::work::{self, Allowance, Budget};
+use rowlock_model::work::{self, Allowance, Budget, StageCost};
 use rowlock_program::StopFinding;
 use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::{Case, Scenario};
@@ -57,6 +57,7 @@ pub(super) fn check(
         episodes: None,
         taken: Vec::new(),
     };
+    check.meter.is_extended = live::has_core_points(case) && options.has_default_budget(case);
     check.case.bounds = case.bounds.retaining(|kind| !kind.needs_episodes());
     if !check.needs_loading() {
         return check.run(on_progress);
@@ -154,7 +155,9 @@ impl<'a> Check<'a> {
         let stages = Stages {
             search,
             by_fault: self.by_fault,
-            episodes: self.episodes.map(|all| all.result(budget, has_evidence)),
+            episodes: self
+                .episodes
+                .map(|all| all.result(budget, self.meter.used(), has_evidence)),
             budget,
             interruption: interrupt::poll_now().err().and(interrupt::reason()),
         };
@@ -170,6 +173,7 @@ impl<'a> Check<'a> {
         }
         if let Some(found) = result.found_mut() {
             found.counts.steps = self.meter.used();
+            found.counts.stages = self.meter.stages();
         }
         result
     }
@@ -365,8 +369,9 @@ impl<'a> Check<'a> {
                 on_progress,
             );
         }
+        let stage = Stage::search(bounds, &self.meter);
         if self.has_clients() {
-            self.listener.stage(Stage::search(bounds, &self.meter));
+            self.listener.stage(stage.clone());
         }
         if !has_plans {
             options.plans = Some(PlanMode::Default);
@@ -390,8 +395,14 @@ impl<'a> Check<'a> {
                 Err(failed) => return *failed,
             },
         };
+        let before = work::spent();
         let mut attempt =
             programs::search(scenario, &case, &options, loaded, &self.seeds, on_progress);
+        self.meter.add_stage(StageCost {
+            activity: stage.activity,
+            steps: work::spent() - before,
+            ..StageCost::default()
+        });
         if let Some(found) = attempt
             .found_mut()
             .filter(|found| found.verdict.violation().is_some())
@@ -481,7 +492,7 @@ impl<'a> Check<'a> {
         let steps = self.meter.left();
         let mut episodes = self.new_episodes();
         episodes.run_alone(number, steps, on_progress);
-        episodes.result(Budget::Unlimited, false)
+        episodes.result(Budget::Unlimited, 0, false)
     }
 
     fn program_facts(&self) -> Option<ProgramFacts> {

@@ -184,6 +184,12 @@ impl Check {
         self.bound("max_delay", duration)
     }
 
+    /// Limits the number of steps in one episode.
+    pub(crate) fn max_depth(mut self, steps: u32) -> Check {
+        self.options.explore.limits.depth = steps;
+        self
+    }
+
     /// Lets the report of a violation give advice, and a fix if one is found.
     pub(crate) fn with_fixes(mut self) -> Check {
         self.options.fixes = TryFixes::Auto;
@@ -322,6 +328,10 @@ impl Report {
     pub(crate) fn assert_steps_at_most(&self, limit: u64) -> &Report {
         assert!(self.steps <= limit, "the check took {} steps", self.steps);
         self
+    }
+
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
     }
 
     pub(crate) fn text(&self) -> &str {

@@ -6,6 +6,7 @@
 
 mod backlogs;
 mod check;
+mod core_points;
 mod evidence;
 mod family;
 mod plans;

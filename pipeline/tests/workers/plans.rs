@@ -48,7 +48,7 @@ fn batch_then_shutdown(jobs: usize) -> Value {
     json!({
         "seed": 1,
         "order": "orderly",
-        "timers": { "punctuality": "usual", "tolerance": 0, "gathering": 0 },
+        "timers": { "punctuality": "usual", "tolerance": 0, "gathering": 0, "is-hurried": false },
         "settling": { "micros": 0, "ends-at-repetition": false, "awaits-listeners": false },
         "runs-once": false,
         "rules": rules,

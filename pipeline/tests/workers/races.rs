@@ -50,7 +50,7 @@ fn listening_workers_find_several_jobs_at_once() {
         .budget(5_000)
         .run()
         .assert_fails("none: NEVER")
-        .assert_says("episode 4 of series 1");
+        .assert_says("episode 1 of series 1");
 }
 
 /// Runs a statement in a serializable transaction. Returns no ID after a serialization failure.
@@ -92,7 +92,7 @@ fn serializable_queue(attempts: u32) -> Check {
 fn late_timers_do_not_excuse_an_acknowledgment_that_fails_in_a_rare_race() {
     serializable_queue(1)
         .run()
-        .assert_fails("none: TWICE; delay: not checked")
+        .assert_fails("none: TWICE; delay: twice")
         .assert_says("error 40001");
 }
 

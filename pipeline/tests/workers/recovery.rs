@@ -410,7 +410,9 @@ fn assert_standby_is_untested(ends_as_leader: bool) {
         .faults("shutdown")
         .budget(10_000)
         .run()
-        .assert_passes("none, shutdown: once")
+        // The series without a fault comes later, and has no steps.
+        .assert_inconclusive("nothing was violated, but the result is unknown for `none`")
+        .assert_says("shutdown once")
         .assert_says("takes jobs again, because the budget has run out");
 }
 

@@ -47,7 +47,9 @@ fn the_end_of_a_long_lease_is_reached_although_no_delay_is_allowed() {
 #[test]
 fn late_timers_do_not_excuse_a_job_that_is_never_acknowledged() {
     let report = forgetful("20 minutes").check().run();
-    report.assert_fails("none: TWICE; delay, crash, drop, kill, outage, shutdown: not checked");
+    report.assert_fails(
+        "none: TWICE; delay, crash, drop, kill: twice; outage, shutdown: not checked",
+    );
 }
 
 #[test]
@@ -147,7 +149,7 @@ fn time_passes_faster_once_all_jobs_are_done() {
     check
         .run()
         .assert_passes("none: once")
-        .assert_steps_at_most(1_650);
+        .assert_steps_at_most(2_100);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use anstyle::Style;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
+use rowlock_model::work::StageCost;
 
 use super::CaseReport;
 use crate::brief;
@@ -374,7 +375,19 @@ fn counts(exploration: &Exploration) -> Vec<String> {
     parts
 }
 
-/// Renders the scope, the notes and the query plans as continuation lines.
+/// Describes the work of a stage, as in `trying a crash at the core points: 900 steps, 40 rounds, 5 starts`.
+fn stage_line(stage: &StageCost) -> String {
+    let counts = [
+        (stage.steps, "step"),
+        (stage.rounds, "round"),
+        (stage.starts, "start"),
+    ];
+    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+    let parts = Vec::from_iter(counts.map(|(count, noun)| pluralize(count, noun)));
+    format!("{}: {}", stage.activity, parts.join(", "))
+}
+
+/// Renders the scope, the notes, the query plans and the timings of the stages as continuation lines.
 fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let scope = report.scope().map(|scope| format!("scope: {scope}"));
@@ -409,6 +422,9 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     }
     let warnings = plan_warnings(report).into_iter();
     lines.extend(warnings.map(|line| (line, palette.warn)));
+    let timed = report.exploration().filter(|_| report.elapsed.is_some());
+    let stages = timed.into_iter().flat_map(|found| &found.counts.stages);
+    lines.extend(stages.map(|stage| (stage_line(stage), palette.dim)));
     let render = |(text, style): &(String, Style)| continuation(text, *style, options);
     lines.iter().map(render).collect()
 }

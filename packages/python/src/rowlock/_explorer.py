@@ -311,7 +311,7 @@ class Explorer:
 
         If the budget does not cover all orders of statements, the best possible verdict is
         ``no-violation``. The default is 20,000 for `check` and `assert_no_violation` (30,000 with
-        all kinds of faults), and 200,000 for the other assertions.
+        `handled` or all kinds of faults), and 200,000 for the other assertions.
         """
         self._keys["budget"] = steps
         return self

@@ -71,7 +71,9 @@ impl Check<'_> {
                     self.is_imported,
                     &self.options,
                 ) {
-                    Ok(runner) => runner.run_series(episodes.series(), *sends_pings, on_progress),
+                    Ok(runner) => {
+                        runner.run_series(episodes.series(), *sends_pings, on_progress, &|_| {})
+                    }
                     Err(failed) => *failed,
                 }
             }

@@ -231,9 +231,7 @@ mod designs {
         THREADS
             .check()
             .run()
-            .assert_passes(
-                "none: once; delay, crash, drop, kill, outage: twice; shutdown: once so far",
-            )
+            .assert_passes("none: once; delay, crash, drop, kill, outage, shutdown: twice")
             .assert_says("was still running 30 s after SIGTERM")
             .assert_says("the budget was too small for a fault at every point");
     }
@@ -289,7 +287,7 @@ mod bugs {
     fn batch_outlives_lease() {
         let report = LEASE.with(Bug::BatchOutlivesLease).run();
         report
-            .assert_fails(REPEATED)
+            .assert_fails(&WITH_LEASES.replace("none: once", "none: TWICE"))
             .assert_says("10 jobs are waiting when the workers start");
     }
 
@@ -350,7 +348,7 @@ mod bugs {
     #[test]
     fn unique_covers_running() {
         let report = UNIQUE.with(Bug::UniqueCoversRunning).run();
-        report.assert_fails(LOST);
+        report.assert_fails(&WITH_LEASES.replace("none: once", "none: NEVER"));
     }
 }
 

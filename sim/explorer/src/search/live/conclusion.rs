@@ -7,7 +7,7 @@ use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::LiveCounts;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
-use rowlock_model::work::Allowance;
+use rowlock_model::work::{self, Allowance};
 
 use super::judge::{Control, Tally, Unknown};
 use super::runner::Runner;
@@ -27,12 +27,13 @@ pub(crate) struct Concluded {
 }
 
 /// Returns the result of a series that has ended because of `halt`, or has run all its episodes. A
-/// counterexample is shrunk first.
+/// counterexample is shrunk first, and `on_shrinking` is told how many steps that may take.
 pub(crate) fn conclude(
     mut run: SeriesRun<'_, Simulator<'_>>,
     halt: Option<Halt>,
     limits: &Limits,
     profile: &WorkerProfile,
+    on_shrinking: &dyn Fn(u64),
 ) -> Result<Concluded, ExploreError> {
     let series = run.series;
     // The runs of the shrinker must not count.
@@ -62,6 +63,7 @@ pub(crate) fn conclude(
         Some(Halt::Failed(mut failure)) => {
             if series.shrinking_steps > 0 {
                 let _allowance = Allowance::part(series.shrinking_steps);
+                on_shrinking(work::left());
                 failure = run.shrink(failure)?;
             }
             let finding = &*failure.finding;
@@ -90,7 +92,7 @@ pub(crate) fn conclude(
     };
     // A later series adds nothing to what the sweep has shown about deadlines.
     if verdict.is_clean_sample()
-        && series.is_sweep
+        && series.is_sweep()
         && let Some(micros) = run.gaps.idle_micros
     {
         profile.note_idle_time(micros);
@@ -199,7 +201,7 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
         return notes;
     }
     notes.append(&mut run.gaps.backlog_notes);
-    if run.series.is_sweep && run.judge.roster().has_contract {
+    if run.series.is_sweep() && run.judge.roster().has_contract {
         notes.extend(tally.unsignaled_handler_note());
     }
     if tally.relies_on_restart {

@@ -57,8 +57,8 @@ use rowlock_model::schedule::Event;
 use rowlock_model::verdict::Exploration;
 
 use self::judge::Judge;
+pub use self::series::{Extent, Remainder, SavedEpisodes, Series, WorkerProfile};
 use self::series::{Halt, SeriesRun};
-pub use self::series::{SavedEpisodes, Series, WorkerProfile};
 use self::simulator::Simulator;
 use crate::error::ExploreError;
 use crate::explorer::Explorer;
@@ -78,7 +78,8 @@ impl Explorer {
     /// [`NoViolation`](rowlock_model::inconclusive::IncompleteReason::NoViolation), even if the workers have
     /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
     /// of all series whether enough was exercised. A violation comes with the episodes that
-    /// [repeat](Self::repeat_episodes) it.
+    /// [repeat](Self::repeat_episodes) it. It is shrunk first, and `on_shrinking` is told how many steps
+    /// that may take.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -88,8 +89,11 @@ impl Explorer {
         series: Series,
         profile: &WorkerProfile,
         progress: &mut OnProgress<'_>,
+        on_shrinking: &dyn Fn(u64),
     ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
-        self.run_series(series, profile, progress, &mut |run| run.run_episodes())
+        self.run_series(series, profile, progress, on_shrinking, &mut |run| {
+            run.run_episodes()
+        })
     }
 
     /// Like [`live`](Self::live), but runs only the `saved` episodes. Also returns the events of that
@@ -105,11 +109,12 @@ impl Explorer {
         let mut events = Vec::new();
         let profile = WorkerProfile::default();
         let progress = &mut |_: &Progress| ControlFlow::Continue(());
-        let (found, _) = self.run_series(saved.series(), &profile, progress, &mut |run| {
-            run.repeat(saved)?;
-            events = run.runner.events()?;
-            Ok(())
-        })?;
+        let (found, _) =
+            self.run_series(saved.series(), &profile, progress, &|_| {}, &mut |run| {
+                run.repeat(saved)?;
+                events = run.runner.events()?;
+                Ok(())
+            })?;
         if let Some(violation) = found.verdict.violation() {
             events.clone_from(&violation.schedule.events);
         }
@@ -122,6 +127,7 @@ impl Explorer {
         series: Series,
         profile: &WorkerProfile,
         progress: &mut OnProgress<'_>,
+        on_shrinking: &dyn Fn(u64),
         play: &mut Play<'_>,
     ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
         let mut counterexample = None;
@@ -132,7 +138,7 @@ impl Explorer {
             let progress = &mut |report: &Progress| progress(report);
             let mut run = SeriesRun::new(series, simulator, judge, profile, progress);
             let halt = play(&mut run).err();
-            let concluded = conclusion::conclude(run, halt, limits, profile)?;
+            let concluded = conclusion::conclude(run, halt, limits, profile, on_shrinking)?;
             counterexample = concluded.counterexample;
             Ok(concluded.found)
         })?;

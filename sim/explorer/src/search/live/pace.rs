@@ -47,6 +47,15 @@ const QUIET: [(i64, i64); 2] = [(120 * SECOND, 3), (5 * SECOND, 4)];
 /// are done. Each round of timers then doubles the time without progress.
 const HASTE: i64 = 3;
 
+/// The factor that replaces [`HASTE`] for [hurried](super::plan::Timers::is_hurried) timers, whether or not the jobs
+/// are done. Each round of timers then quadruples the time without progress.
+const HURRY: i64 = 9;
+
+/// How many jumps of the clock a timeout after one statement may end without any progress. From then on, it
+/// fires late like the timers of the workers. A thread that keeps a lock under a timeout of five seconds
+/// would otherwise make an hour take 720 rounds.
+const PUNCTUAL_TIMEOUTS: u32 = 2;
+
 /// A count and a delay. Once this many timers of a worker have fired since the last
 /// progress without making it do anything, its further timers fire late by at least this delay.
 const SILENT: (u32, i64) = (5, SECOND);
@@ -97,6 +106,12 @@ pub(crate) struct Situation {
     /// Whether the outage or the shutdown in progress requires timers to fire on time.
     pub(crate) needs_punctual_timers: bool,
 }
+
+/// A function that finds the first timeout or sleep that ends on the server up to the time in its first
+/// argument. It returns that time and the digest of the session's last statement, and skips the sessions whose
+/// last statements are in its second argument.
+pub(crate) type ServerTimers<'a> =
+    dyn FnMut(i64, &[Option<u64>]) -> Option<(i64, Option<u64>)> + 'a;
 
 /// What a runner must do while all workers wait.
 #[derive(Debug)]
@@ -162,6 +177,8 @@ struct Lull {
     silent_timers: BTreeMap<usize, u32>,
     /// The statements that have committed changes, identified as in [`Record::Committed`].
     writers: BTreeSet<(u64, Option<u64>)>,
+    /// How many jumps of the clock the server's timeouts have ended, by the digest of the statement before them.
+    timeouts: BTreeMap<Option<u64>, u32>,
     /// Whether one of `writers` has committed changes more than once, as a heartbeat does.
     has_periodic_write: bool,
     /// The number of steps at which the unfinished job is reported as lost. It is set once a
@@ -313,28 +330,50 @@ impl Pace {
             .map_or(due, |at| at.min(due))
     }
 
-    /// Decides how far the clock advances, or that the episode is over. `server_timer` returns the first
-    /// time up to its argument at which a timeout or a sleep ends on the server.
+    /// Decides how far the clock advances, or that the episode is over.
     pub(crate) fn next(
         &mut self,
         judge: &Judge,
         situation: &Situation,
-        server_timer: impl FnOnce(i64) -> Option<i64>,
+        server_timers: &mut ServerTimers<'_>,
     ) -> Next {
         let summary = judge.summary();
         let now = situation.now;
         let here = summary.position(situation.steps, now);
         let quiet_from = *self.lull.quiet_from.get_or_insert(here);
-        if std::mem::take(&mut self.episode.has_new_writer) && !judge.exceeds_bounds() {
+        let has_new_writer = std::mem::take(&mut self.episode.has_new_writer);
+        if has_new_writer && !judge.exceeds_bounds() {
             self.episode.last_change = Some(here);
         }
         let quiet_steps = situation.steps - quiet_from.steps;
         let quiet = self.quiet_time(summary, now, quiet_steps);
         let allowed = self.lateness_max(judge, situation, quiet_steps);
-        let timer = self.next_timers(situation, summary.plan(), quiet, allowed);
-        let target = timer.map(|(_, at)| at);
-        let target = target.into_iter().chain(situation.scheduled).min();
-        let target = server_timer(target.unwrap_or(now + LOST_AFTER)).or(target);
+        // A new write may be the first step of a recovery, whose other steps should follow soon.
+        let hurry = if summary.plan().timers.is_hurried && quiet > 0 && !has_new_writer {
+            self.hurried_lateness(summary, situation)
+        } else {
+            0
+        };
+        let least = lateness(quiet, 0).max(hurry);
+        let jump = |timers: &[(usize, i64)]| {
+            let timer = self.next_timers(situation, timers, summary.plan(), least, allowed);
+            let target = timer.map(|(_, at)| at);
+            (timer, target.into_iter().chain(situation.scheduled).min())
+        };
+        let (mut timer, mut target) = jump(&situation.timers);
+        let limit = |target: Option<i64>| target.unwrap_or(now + LOST_AFTER);
+        let mut timeout = server_timers(limit(target), &[]);
+        let timeouts = self.lull.timeouts.iter();
+        let recurring = timeouts.filter(|(_, count)| **count >= PUNCTUAL_TIMEOUTS);
+        let recurring = Vec::from_iter(recurring.map(|(statement, _)| *statement));
+        if let Some((due, _)) = timeout.filter(|(_, statement)| recurring.contains(statement)) {
+            (timer, target) = jump(&[&situation.timers[..], &[(usize::MAX, due)]].concat());
+            timeout = server_timers(limit(target), &recurring);
+        }
+        if let Some((due, statement)) = timeout {
+            *self.lull.timeouts.entry(statement).or_default() += 1;
+            target = Some(due);
+        }
         let until = match (situation.scheduled, target) {
             (Some(_), Some(until)) => until,
             _ => match self.continue_until(judge, situation, target, quiet_from) {
@@ -343,8 +382,22 @@ impl Pace {
             },
         };
         let late = timer.map_or(0, |(first, _)| until - first);
-        self.lull.is_late = lateness(quiet, 0).min(late) > LEAST_LATENESS;
+        self.lull.is_late = least.min(late) > LEAST_LATENESS;
         Next::Wait { until, late }
+    }
+
+    /// Returns by how much [hurried](super::plan::Timers::is_hurried) timers fire late. They do not carry the
+    /// clock beyond nine sixteenths of a wait, so that the workers get two usual rounds before its end. A
+    /// rival can then notice an expired lease and take over the job, before a pause is over.
+    fn hurried_lateness(&self, summary: &Summary, situation: &Situation) -> i64 {
+        let since = self.lull.since;
+        let end = match situation.scheduled {
+            Some(scheduled) => scheduled,
+            None if summary.episode.unmet.is_some() => since + LOST_AFTER,
+            None => self.episode.settling_since + summary.plan().settling.micros.max(SETTLING),
+        };
+        let room = since + (end - since) / 16 * 9 - situation.now;
+        lateness((situation.now - since) * HURRY, 0).min(room)
     }
 
     /// Returns the time without progress from which the [`lateness`] of the next timers follows.
@@ -501,17 +554,17 @@ impl Pace {
     /// to which the clock should advance. All timers that are due by the second time fire together.
     /// Returns `None` if there is no timer.
     ///
-    /// `quiet` is the time since the last progress, and timers fire later as it grows, but by at
-    /// most `allowed`.
+    /// Each of the `timers` is late by at least `least`, but the first by at most `allowed`.
     fn next_timers(
         &self,
         situation: &Situation,
+        timers: &[(usize, i64)],
         plan: &Plan,
-        quiet: i64,
+        least: i64,
         allowed: i64,
     ) -> Option<(i64, i64)> {
         let Situation { now, is_busy, .. } = *situation;
-        let mut timers = situation.timers.clone();
+        let mut timers = timers.to_vec();
         // A timer that is more than two days away is treated as an endless wait. One that is
         // already due cannot fire at present, so advancing the clock does not help it.
         timers.retain(|(_, due)| (1..=2 * LOST_AFTER).contains(&(due - now)));
@@ -519,7 +572,7 @@ impl Pace {
         let first = timers.iter().map(|(_, due)| *due).min()?;
         let late = |(process, due): &(usize, i64)| {
             let silent_timers = self.lull.silent_timers.get(process).map_or(0, |n| *n);
-            due + lateness(quiet, if is_busy { SILENT.0 } else { silent_timers })
+            due + least.max(lateness(0, if is_busy { SILENT.0 } else { silent_timers }))
         };
         let earliest = timers.iter().map(late).min()?.min(first + allowed);
         let latest = (earliest + plan.timers.gathering).min(first + allowed);

@@ -62,6 +62,9 @@ pub(crate) struct Timers {
     /// For how long a timer may be postponed so that it fires together with the timer of another
     /// worker. Workers that wake at the same time compete for the same job.
     pub(crate) gathering: i64,
+    /// Whether timers that may be late are much later than usual, because each round of the idle workers
+    /// takes many steps.
+    pub(crate) is_hurried: bool,
 }
 
 /// How many steps an episode spends on firing timers on time, from the fewest to the most.
@@ -169,6 +172,9 @@ pub(crate) enum Action {
     AddJob,
     /// A fault strikes the worker that has caused the trigger, or a random one if no worker has.
     Inject(Fault),
+    /// The worker that has caused the trigger takes no step for as long as another process can take one.
+    /// No time passes meanwhile, so this only chooses an order, and is no fault.
+    Hold,
     /// These workers start. Without such a rule, a worker starts at the beginning of its run.
     Start(Vec<usize>),
     /// These workers take no step for the rest of the episode, and their timers do not fire. This is
@@ -514,6 +520,9 @@ impl Plan {
             (Trigger::JobLost { .. }, _) if !matches!(rule.action, Action::Crash(_)) => {
                 Err("only a crash can follow `job-lost`")
             }
+            _ if rule.action == Action::Hold && moment.is_none() => {
+                Err("a worker can be held only at a step")
+            }
             (Trigger::WithPreviousJob, _) if !rule.adds_job() => {
                 Err("only a job can follow `with-previous-job`")
             }
@@ -535,7 +544,11 @@ impl Plan {
             Action::Start(workers) | Action::Suspend(workers) | Action::Crash(workers) => {
                 &workers[..]
             }
-            Action::AddJob | Action::Inject(_) | Action::Advance(_) | Action::End => &[],
+            Action::AddJob
+            | Action::Inject(_)
+            | Action::Hold
+            | Action::Advance(_)
+            | Action::End => &[],
         });
         acted_on.copied().chain(self.suspect())
     }
@@ -552,6 +565,7 @@ impl Plan {
                 punctuality: Punctuality::Usual,
                 tolerance: 0,
                 gathering: 0,
+                is_hurried: false,
             },
             settling: Settling {
                 micros: 0,
@@ -603,6 +617,7 @@ mod tests {
             &[Trigger::AfterPreviousJob(-1).then(Action::AddJob)],
             &[Trigger::JobLost { suspect: 0 }.then(Action::End)],
             &[Trigger::WithPreviousJob.then(Action::End)],
+            &[Trigger::JobsAdded.then(Action::Hold)],
             &[late.then(Action::Start(vec![0]))],
         ] {
             assert!(validate(rules).is_err(), "{rules:?}");

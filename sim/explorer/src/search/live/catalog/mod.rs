@@ -1,13 +1,15 @@
 //! The *catalog*, which makes the plans of all episodes. Each scenario is a function that returns a
 //! [`Plan`], so neither a runner nor the judge knows which scenario it deals with.
 //!
-//! * This file has the plans with a few jobs and one fault, the [race](Catalog::race) and the
-//!   [solo](Catalog::solo).
+//! * This file has the plans with a few jobs and one fault, the [race](Catalog::race), the
+//!   [hold](Catalog::hold) and the [solo](Catalog::solo).
 //! * `sweep` aims a fault at each point of the workers in turn, and `random` draws plans at random.
+//! * `job_path` finds the core points, with which a sweep begins.
 //! * `backlog` lets jobs age before the workers start, and adds enough of them to keep the workers busy.
 //! * `simpler` proposes simpler plans for a run that violates a property.
 
 pub(crate) mod backlog;
+pub(crate) mod job_path;
 mod random;
 pub(crate) mod simpler;
 pub(crate) mod sweep;
@@ -17,7 +19,8 @@ use std::collections::BTreeSet;
 use rowlock_model::verdict::Bounds;
 
 use crate::search::live::plan::{
-    Action, Fault, Injection, Moment, Order, Plan, Punctuality, Rule, Settling, Timers, Trigger,
+    Action, Fault, Injection, Moment, Order, Place, Plan, Punctuality, Rule, Settling, Timers,
+    Trigger,
 };
 use crate::search::live::roster::Roster;
 use crate::search::live::sampler::Sampler;
@@ -37,6 +40,9 @@ const GATHERING: i64 = 50 * MILLISECOND;
 /// again, in microseconds.
 const RACE_GATHERING: i64 = 2 * SECOND;
 
+/// The number of steps in a round of idle workers above which their timers are [hurried](Timers::is_hurried).
+const COSTLY_ROUND: usize = 30;
+
 /// A fault with the point at which it strikes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AimedFault {
@@ -46,6 +52,8 @@ pub(crate) struct AimedFault {
     /// time. A program that exits when it finds a lease taken would otherwise never see that lease expire.
     /// The same applies to a worker that looks for abandoned jobs only when it starts.
     has_late_rival: bool,
+    /// Whether an episode has already failed to reach the place of this fault.
+    is_retried: bool,
 }
 
 impl AimedFault {
@@ -54,6 +62,7 @@ impl AimedFault {
             trigger,
             fault,
             has_late_rival: false,
+            is_retried: false,
         }
     }
 }
@@ -65,6 +74,8 @@ pub(crate) struct Catalog {
     sampler: Sampler,
     /// See [`Plan::runs_once`].
     pub(crate) runs_once: bool,
+    /// The number of steps that the idle workers take when all their timers fire, once that is known.
+    pub(crate) idle_round: usize,
 }
 
 impl Catalog {
@@ -72,6 +83,7 @@ impl Catalog {
         Catalog {
             // The first episode shows whether this is so.
             runs_once: !roster.has_producer(),
+            idle_round: 0,
             roster,
             bounds,
             sampler,
@@ -101,6 +113,7 @@ impl Catalog {
                 punctuality: Punctuality::Usual,
                 tolerance: LEAST_LATENESS,
                 gathering: GATHERING,
+                is_hurried: self.idle_round > COSTLY_ROUND,
             },
             settling: Settling {
                 // Without a producer, no later episode continues this run.
@@ -181,6 +194,19 @@ impl Catalog {
         } else {
             RACE_GATHERING
         };
+        plan
+    }
+
+    /// Returns the plan of a *hold*: two jobs arrive together, and the first worker that is about to take the
+    /// step at `place` waits until the other has nothing left to do. No time passes, so this is no fault.
+    ///
+    /// The search has only one job, and random orders rarely let a whole job overtake another. For example, a
+    /// relay with a cursor skips a row only if a later row is inserted, committed and relayed before it commits.
+    pub(crate) fn hold(&mut self, place: Place) -> Plan {
+        let mut plan = self.batch();
+        plan.timers.gathering = RACE_GATHERING.min(allowed_lateness(&self.bounds));
+        plan.rules
+            .push(Trigger::at(place, Moment::Before).then(Action::Hold));
         plan
     }
 

@@ -171,6 +171,7 @@ fn draw_fault(
             wakener,
         },
         has_late_rival,
+        is_retried: false,
     })
 }
 

@@ -3,6 +3,9 @@
 //!
 //! A job is typically lost or repeated only by a fault at one of these *points*, such as a crash
 //! between the claim and the handler. Random faults can miss that point for dozens of episodes.
+//!
+//! A sweep can span several series. The first of them [defers](Sweep::defer_other_points) all faults
+//! except those at the [core points](super::job_path), so that the other kinds of faults reach theirs first.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,6 +13,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use rowlock_model::verdict::Bounds;
 
+use super::job_path::{CorePoint, JobPath};
 use super::{AimedFault, BRIEF_OUTAGE, needs_statement};
 use crate::search::live::history::Strike;
 use crate::search::live::judge::Places;
@@ -22,13 +26,22 @@ use crate::search::live::time::{SETTLING, max_delay, max_length};
 pub(crate) const BATCH_JOBS: usize = 2;
 
 /// The faults of a sweep that remain, and the points at which earlier ones have struck.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Sweep {
     remaining: VecDeque<AimedFault>,
+    /// The faults that remain, but are left to a later series.
+    deferred: Vec<AimedFault>,
+    /// The path of a job. Without one, no point is a core point.
+    path: JobPath,
+    /// Whether the faults that need a run of their own have been planned.
+    pub(crate) has_new_runs: bool,
+    /// Whether a fault of this sweep has repeated a job.
+    pub(crate) has_repetition: bool,
     /// The places that an episode has failed to reach, each with the number of jobs for its later
     /// episodes. That is a batch if the failed episode had one job, and one job if it had a batch.
     unreached: BTreeMap<Place, usize>,
-    /// The places that episodes have failed to reach both with one job and with a batch.
+    /// The places that episodes have failed to reach twice for the same fault, and those at which
+    /// an episode did not end.
     missed: BTreeSet<Place>,
     hit: BTreeSet<Place>,
     /// The places at which an episode was discarded. Each gets one more episode, but never counts as
@@ -170,6 +183,7 @@ impl Sweep {
                     trigger: Trigger::at(place, moment),
                     fault,
                     has_late_rival,
+                    is_retried: false,
                 });
             }
         }
@@ -214,6 +228,7 @@ impl Sweep {
                 trigger: Trigger::at(place, Moment::Before),
                 fault: Fault::new(injection, length),
                 has_late_rival: true,
+                is_retried: false,
             }));
     }
 
@@ -237,9 +252,43 @@ impl Sweep {
             .extend(triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, 0))));
     }
 
-    /// Removes the faults that remain.
-    pub(crate) fn finish(&mut self) {
-        self.remaining.clear();
+    /// Removes the late starts that remain.
+    pub(crate) fn skip_late_starts(&mut self) {
+        self.remaining.retain(|aimed| !aimed.has_late_rival);
+    }
+
+    /// Puts the faults at the core points of `path` first. The other places of `path` follow, and periodic
+    /// maintenance comes last.
+    pub(crate) fn follow(&mut self, path: &JobPath) {
+        self.path = path.clone();
+        let mut faults = Vec::from(std::mem::take(&mut self.remaining));
+        faults.sort_by_key(|aimed| {
+            let is_maintenance = aimed.trigger.place().is_some_and(|place| {
+                place.is_work() && !path.core.is_empty() && !path.places.contains(&place)
+            });
+            (!self.is_core(aimed), is_maintenance)
+        });
+        self.remaining = faults.into();
+    }
+
+    /// Returns whether a fault strikes a core point. The outages of idle workers and the late starts
+    /// count too, because each job can meet them.
+    fn is_core(&self, aimed: &AimedFault) -> bool {
+        let place = aimed.trigger.place();
+        !self.path.core.is_empty()
+            && (aimed.has_late_rival || place.is_none_or(|place| self.path.is_core(place)))
+    }
+
+    /// Leaves the faults that strike no core point to a later series, which must [resume](Self::resume) them.
+    pub(crate) fn defer_other_points(&mut self) {
+        let faults = std::mem::take(&mut self.remaining).into_iter();
+        let (core, others): (Vec<_>, _) = faults.partition(|aimed| self.is_core(aimed));
+        self.remaining = core.into();
+        self.deferred.extend(others);
+    }
+
+    pub(crate) fn resume(&mut self) {
+        self.remaining.extend(self.deferred.drain(..));
     }
 
     /// Returns the fault for the next episode, or `None` if the sweep is finished.
@@ -284,14 +333,20 @@ impl Sweep {
         };
         match strike {
             Strike::Hit => drop(self.hit.insert(place)),
-            Strike::Unreached if !self.unreached.contains_key(&place) => {
+            // The second attempt follows at once, because a worker may come to a place only for every third
+            // job, for example.
+            Strike::Unreached if !aimed.is_retried && !self.missed.contains(&place) => {
                 let had_batch = self.jobs_for(aimed) == BATCH_JOBS;
                 self.unreached
-                    .insert(place, if had_batch { 1 } else { BATCH_JOBS });
-                self.remaining.push_back(aimed);
+                    .entry(place)
+                    .or_insert(if had_batch { 1 } else { BATCH_JOBS });
+                self.remaining.push_front(AimedFault {
+                    is_retried: true,
+                    ..aimed
+                });
             }
             Strike::Discarded if self.discarded.insert(place) => self.remaining.push_back(aimed),
-            Strike::Unreached => drop(self.missed.insert(place)),
+            Strike::Unreached | Strike::Endless => drop(self.missed.insert(place)),
             Strike::Discarded | Strike::Impossible => {}
         }
     }
@@ -301,23 +356,55 @@ impl Sweep {
         self.costs.push(steps);
     }
 
-    /// Estimates the number of steps that the remaining faults need, from the episodes so far.
-    pub(crate) fn missing_steps(&self) -> u64 {
+    /// Returns the average number of steps in the episodes so far, and at least 1.
+    pub(crate) fn steps_per_episode(&self) -> u64 {
         let average = self.costs.iter().sum::<u64>() / self.costs.len().max(1) as u64;
-        self.remaining.len() as u64 * average.max(1)
+        average.max(1)
+    }
+
+    /// Returns the number of episodes that the sweep has had.
+    pub(crate) fn played(&self) -> u64 {
+        self.costs.len() as u64
+    }
+
+    fn pending(&self) -> impl Iterator<Item = &AimedFault> {
+        self.remaining.iter().chain(&self.deferred)
+    }
+
+    /// Returns the number of faults that remain.
+    pub(crate) fn episodes(&self) -> u64 {
+        self.pending().count() as u64
+    }
+
+    /// Returns the number of faults that remain at the core points.
+    pub(crate) fn core_episodes(&self) -> u64 {
+        self.pending().filter(|aimed| self.is_core(aimed)).count() as u64
+    }
+
+    /// Returns the points at which some planned fault has not struck, although it may be possible.
+    fn open_points(&self) -> BTreeSet<Place> {
+        let mut open = &self.discarded | &self.missed;
+        open.extend(self.pending().filter_map(|aimed| aimed.trigger.place()));
+        open
     }
 
     /// Returns the number of covered points, and the number of all points. A point is covered once each
     /// planned fault that is possible there has struck. A place at which no fault is possible is no point.
     pub(crate) fn coverage(&self) -> (u64, u64) {
-        let mut open = &self.discarded | &self.missed;
-        open.extend(
-            self.remaining
-                .iter()
-                .filter_map(|aimed| aimed.trigger.place()),
-        );
+        let open = self.open_points();
         let all = &self.hit | &open;
         ((&self.hit - &open).len() as u64, all.len() as u64)
+    }
+
+    /// Returns the core points that are not [covered](Self::coverage).
+    pub(crate) fn missing_core_points(&self) -> Vec<CorePoint> {
+        let open = self.open_points();
+        // A late start strikes at the first statement of the acknowledgment, which need not be its commit.
+        let has_late_start = self.pending().any(|aimed| aimed.has_late_rival);
+        let missing = self.path.core.iter().filter(|(point, place)| {
+            open.contains(place) || (has_late_start && *point == CorePoint::Acknowledgment)
+        });
+        missing.map(|(point, _)| *point).collect()
     }
 }
 
@@ -451,6 +538,40 @@ mod tests {
         use PlaceKind::{Event, Write};
         let mut sweep = sweep_of(FaultKind::Crash, &[Write, Write, Write, Event], false);
         assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 4, 1, 2]);
+    }
+
+    #[test]
+    fn the_core_points_precede_the_rest_of_the_path_and_the_maintenance() {
+        use CorePoint::{Acknowledgment, Claim, Handler};
+        use PlaceKind::{Event, Write};
+        // The first write is a heartbeat, and the third marks the job as started.
+        let kinds = [Write, Write, Write, Event, Write];
+        let places = seen(&kinds, &[]).all().to_vec();
+        let mut sweep = sweep_of(FaultKind::Crash, &kinds, true);
+        sweep.follow(&JobPath {
+            core: vec![
+                (Claim, places[1]),
+                (Handler, places[3]),
+                (Acknowledgment, places[4]),
+            ],
+            places: places[1..].to_vec(),
+        });
+        sweep.defer_other_points();
+        assert_eq!((sweep.core_episodes(), sweep.episodes()), (3, 5));
+        sweep.record(Strike::Hit);
+        assert_eq!(sweep.missing_core_points(), [Handler, Acknowledgment]);
+        let strike = |site| {
+            if site == 4 {
+                Strike::Impossible
+            } else {
+                Strike::Endless
+            }
+        };
+        assert_eq!(sites(&mut sweep, strike), [4, 5]);
+        assert_eq!(sweep.missing_core_points(), [Acknowledgment]);
+        sweep.resume();
+        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 1]);
+        assert_eq!(sweep.coverage(), (3, 4));
     }
 
     #[test]
@@ -611,7 +732,7 @@ mod tests {
             3 => Strike::Impossible,
             _ => Strike::Hit,
         };
-        assert_eq!(sites(&mut kills, strike), [2, 3, 4, 2]);
+        assert_eq!(sites(&mut kills, strike), [2, 2, 3, 4]);
         assert_eq!(kills.coverage(), (1, 2));
     }
 }

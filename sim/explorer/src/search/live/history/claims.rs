@@ -88,7 +88,7 @@ impl Claims {
             return;
         };
         let mut row = self.rows.remove(at);
-        if !matches!(writer, Writer::Producer(_)) {
+        if !writer.is_producer() {
             self.taken.insert(row.job);
         }
         if let Some(left_at) = row.left_at.take()

@@ -10,6 +10,8 @@ mod record;
 mod submission;
 mod summary;
 
+use std::collections::BTreeMap;
+
 pub(crate) use self::claims::Claims;
 pub(crate) use self::doubts::Doubt;
 pub(crate) use self::record::{
@@ -52,6 +54,35 @@ impl History {
 
     pub(crate) fn entries(&self) -> &[Entry] {
         &self.entries
+    }
+
+    /// Returns the entries of the last `count` episodes, or all entries if the run has fewer.
+    pub(crate) fn last_episodes(&self, count: usize) -> &[Entry] {
+        let starts = self.entries.iter().enumerate().rev();
+        let starts = starts.filter(|(_, entry)| matches!(entry.record, Record::Began(_)));
+        let first = starts.take(count).last().map_or(0, |(at, _)| at);
+        &self.entries[first..]
+    }
+
+    /// Returns the number of steps in the last complete round, which lies between the last two waits.
+    pub(crate) fn last_round(&self) -> usize {
+        let mut waits = self.entries.iter().rev();
+        let mut wait = || waits.find(|entry| matches!(entry.record, Record::Waited { .. }));
+        wait()
+            .zip(wait())
+            .map_or(0, |(last, earlier)| last.steps - earlier.steps)
+    }
+
+    /// Returns the statement that the workers have sent most often in the latest episode.
+    pub(crate) fn most_frequent_statement(&self) -> Option<&str> {
+        let mut counts = BTreeMap::new();
+        for entry in self.last_episodes(1) {
+            if let Record::Statement { sql, .. } = &entry.record {
+                *counts.entry(&**sql).or_insert(0) += 1;
+            }
+        }
+        let (sql, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        Some(sql)
     }
 
     pub(crate) fn summary(&self) -> &Summary {

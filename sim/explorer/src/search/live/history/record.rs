@@ -218,6 +218,12 @@ pub(crate) enum Writer {
     Locking,
 }
 
+impl Writer {
+    pub(crate) fn is_producer(self) -> bool {
+        matches!(self, Writer::Producer(_))
+    }
+}
+
 /// The insertion, update or deletion of one row.
 #[derive(Clone, Debug)]
 pub(crate) struct RowChange {

@@ -61,6 +61,8 @@ pub(crate) enum Strike {
     Hit,
     /// The episode cannot be judged, for example because its timers were later than the bounds allow.
     Discarded,
+    /// The episode has reached the limit on its steps.
+    Endless,
 }
 
 /// The state of a run after the entries so far.
@@ -337,7 +339,7 @@ impl Summary {
                 self.advance = self.advance.max(*micros);
                 self.episode.has_planned_pause |= !self.withholds_workers();
             }
-            Action::AddJob | Action::Inject(_) | Action::End => {}
+            Action::AddJob | Action::Inject(_) | Action::Hold | Action::End => {}
         }
     }
 

@@ -124,7 +124,10 @@ impl Tally {
                 };
             }
             Record::Ended(ending) => self.end_episode(ending, entry.steps, summary, roster),
-            Record::Waited { .. } => self.episode.lead_ins.note_wait(),
+            Record::Waited { .. } => {
+                self.counts.rounds += 1;
+                self.episode.lead_ins.note_wait();
+            }
             Record::JobBegun => {
                 self.counts.jobs += u64::from(summary.submission.is_new);
                 self.evidence.note_arrival();

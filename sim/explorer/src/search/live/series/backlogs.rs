@@ -6,11 +6,11 @@ use super::state::{Halt, SeriesRun};
 use crate::search::live::catalog::backlog::{
     Backlog, BacklogFacts, gap_note, test_further_backlogs,
 };
-use crate::search::live::judge::Judgment;
+use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::SHORT_SETTLING;
 
-/// The backlogs after the first may use the steps that the check has left, divided by this number.
+/// The backlogs after the first may use the steps that the check had left when the series began, divided by this number.
 const BUDGET_DIVISOR: u64 = 10;
 
 impl<R: Runner> SeriesRun<'_, R> {
@@ -27,7 +27,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         if !self.judge.tally.places.has_lead_ins() {
             return Ok(());
         }
-        let end = work::spent().saturating_add(steps.max(work::left() / BUDGET_DIVISOR));
+        let end = work::spent().saturating_add(steps.max(self.series.budget_left / BUDGET_DIVISOR));
         // A rival that has taken over one of the last jobs reports the job only when its handler ends.
         // A handler takes no longer than the whole first backlog did, but late timers can double that time.
         let settling = SHORT_SETTLING.max(2 * first.micros());
@@ -36,6 +36,14 @@ impl<R: Runner> SeriesRun<'_, R> {
         let notes = test_further_backlogs(&first, &mut run)?;
         self.gaps.backlog_notes.extend(notes);
         Ok(())
+    }
+
+    /// Notes that the budget has ended the series before its first backlog.
+    pub(super) fn note_missing_backlogs(&mut self) {
+        let age = self.catalog.backlog(Backlog::First, 0).advance();
+        let places = &self.judge.tally.places;
+        let note = gap_note(Backlog::First, &Unknown::OutOfBudget, age, places);
+        self.gaps.backlog_notes.push(note);
     }
 
     /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
@@ -82,7 +90,9 @@ impl<R: Runner> SeriesRun<'_, R> {
             return Ok(None);
         }
         let mut facts = BacklogFacts::of(self.judge.history());
-        facts.retain_places(&self.profile.places.get().cloned().unwrap_or_default());
+        if let Some(habits) = self.profile.habits.get() {
+            facts.retain_places(&habits.places);
+        }
         Ok(Some(facts))
     }
 }

@@ -15,7 +15,7 @@ mod shrink;
 mod solos;
 mod state;
 
-pub use self::profile::WorkerProfile;
+pub use self::profile::{Remainder, WorkerProfile};
 pub use self::saved::SavedEpisodes;
-pub use self::state::Series;
+pub use self::state::{Extent, Series};
 pub(crate) use self::state::{Gaps, Halt, SeriesRun};

@@ -1,28 +1,109 @@
 //! The knowledge about the workers that all series of one check share.
 
-use std::cell::{Cell, OnceCell};
-use std::collections::BTreeSet;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_model::fault::{FaultKind, FaultTable, RowNote};
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 
+use crate::search::live::catalog::job_path::JobPath;
+use crate::search::live::catalog::sweep::Sweep;
 use crate::search::live::judge::Places;
 use crate::search::live::time::SECOND;
+
+/// What the first episodes of a check have shown about workers that get jobs from a producer.
+#[derive(Debug)]
+pub(super) struct Habits {
+    pub(super) places: Places,
+    /// The programs that have finished a job.
+    pub(super) handlers: BTreeSet<usize>,
+    /// The path of a job, which is empty unless the contract of a job queue is checked.
+    pub(super) path: JobPath,
+    /// The number of steps that the idle workers take when all their timers fire.
+    pub(super) idle_round: usize,
+}
 
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
 /// the first series before it.
 #[derive(Debug, Default)]
 pub struct WorkerProfile {
-    /// The statements and events of workers that get jobs from a producer. Finding them takes many
-    /// steps, so only the first series does that.
-    pub(crate) places: OnceCell<Places>,
-    /// The programs that have finished a job while those places were found.
-    pub(crate) handlers: OnceCell<BTreeSet<usize>>,
+    /// Finding these takes many steps, so only the first series does that.
+    pub(super) habits: OnceCell<Habits>,
+    /// The sweep of each kind of fault, as the last series of that kind has left it.
+    pub(super) sweeps: RefCell<BTreeMap<FaultKind, Sweep>>,
+    /// The sweeps as they were before the last series.
+    earlier_sweeps: RefCell<BTreeMap<FaultKind, Sweep>>,
+    /// Whether the workers have been [held](crate::search::live::catalog::Catalog::hold) at each place of the path.
+    pub(super) has_held_workers: Cell<bool>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
     idle_micros: Cell<Option<i64>>,
 }
 
+/// The part of a sweep that no series has run yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Remainder {
+    /// The number of episodes that remain at the claim, the handler and the acknowledgment of a job.
+    pub core_episodes: u64,
+    /// The number of episodes that remain at all points.
+    pub episodes: u64,
+    /// The number of episodes that the sweep has had.
+    pub played: u64,
+    /// The average number of [steps](rowlock_model::work) of the sweep's episodes so far. It is at least 1.
+    pub steps_per_episode: u64,
+}
+
 impl WorkerProfile {
+    /// Returns what remains of the sweep of `kind`, or `None` if that has not begun.
+    pub fn remainder(&self, kind: FaultKind) -> Option<Remainder> {
+        let sweeps = self.sweeps.borrow();
+        let sweep = sweeps.get(&kind)?;
+        Some(Remainder {
+            core_episodes: sweep.core_episodes(),
+            episodes: sweep.episodes(),
+            played: sweep.played(),
+            steps_per_episode: sweep.steps_per_episode(),
+        })
+    }
+
+    pub(super) fn begin_series(&self) {
+        self.earlier_sweeps.replace(self.sweeps.borrow().clone());
+    }
+
+    /// Takes back the faults of the last series, which was invalid and is to be repeated.
+    pub fn undo_series(&self) {
+        self.sweeps.replace(self.earlier_sweeps.take());
+    }
+
+    /// Sets the numbers of points in the rows of `table` that have had episodes. If the check
+    /// `needs_core_points`, a row that lacks one becomes [unknown](rowlock_model::fault::FaultRow::is_unknown).
+    pub fn add_coverage(&self, table: &mut FaultTable, needs_core_points: bool) {
+        let sweeps = self.sweeps.borrow();
+        let has_path = self.habits.get().is_some_and(|it| !it.path.core.is_empty());
+        for row in table.rows.iter_mut().filter(|row| row.episodes > 0) {
+            let sweep = row.fault.and_then(|kind| sweeps.get(&kind));
+            if let Some(sweep) = sweep {
+                (row.points_hit, row.points) = sweep.coverage();
+            }
+            let text = match (row.fault, sweep.map(Sweep::missing_core_points)) {
+                _ if !needs_core_points => continue,
+                _ if !has_path => "no job was followed from its claim to its end".to_owned(),
+                (None, _) if !self.has_held_workers.get() => {
+                    "two jobs at once were not tried at each step of a job".to_owned()
+                }
+                (Some(kind), Some(missing)) if !missing.is_empty() => {
+                    let names = Vec::from_iter(missing.iter().map(|point| point.with_article()));
+                    let fault = kind.with_article();
+                    format!("{fault} was not fully tried at {}", names.join(", or at "))
+                }
+                _ => continue,
+            };
+            if row.violated.is_none() {
+                row.add_note(RowNote::MissingCorePoints, text);
+            }
+        }
+    }
+
     /// Records that a series has ended `micros` after its last job, although timers were left.
     pub(crate) fn note_idle_time(&self, micros: i64) {
         let least = self.idle_micros.get().unwrap_or(micros).min(micros);

@@ -1,6 +1,7 @@
 //! Begins runs, plays episodes, and acts on their judgments.
 
-use rowlock_model::fault::Repetition;
+use rowlock_model::fault::{Repetition, RowNote};
+use rowlock_model::number::with_separators;
 use rowlock_model::work;
 
 use super::state::{Failure, Halt, SeriesRun};
@@ -11,7 +12,7 @@ use crate::search::live::judge::{ControlResult, Finding, Judgment, Unknown};
 use crate::search::live::plan::{Order, Plan, Punctuality};
 use crate::search::live::runner::Runner;
 use crate::search::live::story::{self, KeySteps};
-use crate::search::live::time::FINAL_SETTLING;
+use crate::search::live::time::{FINAL_SETTLING, duration};
 
 impl<R: Runner> SeriesRun<'_, R> {
     /// Runs one more episode of the current run.
@@ -104,6 +105,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         }
         let faults = self.judge.summary().own_faults();
         let row = faults.last().map(|injected| injected.fault.kind());
+        if matches!(judgment, Judgment::Unknown(Unknown::TooLong)) && self.leave_endless_run() {
+            return Ok(());
+        }
         let result = self.resolve(judgment);
         self.is_open = matches!(result, Ok(()) | Err(Halt::Failed(_)));
         if self.is_open {
@@ -115,7 +119,11 @@ impl<R: Runner> SeriesRun<'_, R> {
             Err(Halt::Unknown(Unknown::Discarded(property))) => {
                 self.gaps.discarded = Some(property);
             }
-            Err(Halt::Unknown(Unknown::JobInDoubt)) => self.gaps.jobs_in_doubt += 1,
+            Err(Halt::Unknown(Unknown::JobInDoubt)) => {
+                self.gaps.jobs_in_doubt += 1;
+                // This is no sign of a bug, so a second attempt can still cover the point.
+                self.strike = Strike::Unreached;
+            }
             result => result?,
         }
         let report = Progress {
@@ -125,6 +133,36 @@ impl<R: Runner> SeriesRun<'_, R> {
         };
         let reason = (self.progress)(&report).break_value();
         reason.map_or(Ok(()), |reason| Err(Halt::Stopped(reason)))
+    }
+
+    /// Makes the row of the latest fault unknown, after an episode has reached the limit on its steps. The
+    /// other points and rows of the table can then still be checked, in new runs. Returns false, and does
+    /// nothing, if the run has had no fault or the check has no table to fill.
+    pub(super) fn leave_endless_run(&mut self) -> bool {
+        let (end, summary) = self.judge.history().latest();
+        let injected = summary.faults.last();
+        let Some(injected) = injected.filter(|_| self.judge.roster().has_contract) else {
+            return false;
+        };
+        let kind = injected.fault.kind();
+        let mut text = format!(
+            "a run had not ended {} steps and {} after the fault",
+            with_separators((end.steps - injected.step) as u64),
+            duration(end.micros - injected.since)
+        );
+        if let Some(sql) = self.judge.history().most_frequent_statement() {
+            let words = Vec::from_iter(sql.split_whitespace());
+            text += &format!("; its most frequent statement was `{}`", words.join(" "));
+        }
+        let tally = &mut self.judge.tally;
+        tally.count_episode(Some(kind));
+        tally
+            .faults
+            .row(Some(kind))
+            .add_note(RowNote::EndlessEpisode, text);
+        self.strike = Strike::Endless;
+        self.is_open = false;
+        true
     }
 
     /// Returns for how long the workers are [known to stay idle](super::state::Gaps::idle_micros) at the end of

@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::state::{Failure, Halt, Series, SeriesRun};
+use super::state::{Extent, Failure, Halt, Series, SeriesRun};
 use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::plan::{Fault, Plan};
 use crate::search::live::runner::Runner;
@@ -62,8 +62,10 @@ impl SavedEpisodes {
             seed: self.seed,
             number: self.series,
             fault: self.plans.iter().find_map(Plan::fault).map(Fault::kind),
-            is_sweep: false,
+            extent: Extent::Random,
             steps: 0,
+            core_steps: 0,
+            budget_left: 0,
             shrinking_steps: 0,
         }
     }

@@ -57,6 +57,7 @@ impl<R: Runner> SeriesRun<'_, R> {
             let reason = match result {
                 Ok(()) => continue,
                 Err(Halt::Unknown(reason)) if !reason.is_unfinished() => reason,
+                Err(Halt::Unknown(Unknown::TooLong)) if self.leave_endless_run() => continue,
                 Err(halt) => return Err(halt),
             };
             if let Unknown::LostAlone(_) = reason {

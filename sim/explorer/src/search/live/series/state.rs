@@ -25,14 +25,40 @@ pub struct Series {
     pub number: u32,
     /// The kind of all faults of the series, or `None` for a series without faults.
     pub fault: Option<FaultKind>,
-    /// Whether the faults are aimed at each write and event in turn, instead of at random.
-    pub is_sweep: bool,
+    /// Which episodes the series has.
+    pub extent: Extent,
     /// The number of [steps](rowlock_model::work) after which the series comes to its end. The episode that
     /// is under way and the final one use further steps, which only the thread's
     /// [`Allowance`](rowlock_model::work::Allowance) limits.
     pub steps: u64,
+    /// Like `steps`, for the episodes at the [core points](Extent::CorePoints), which may get more.
+    pub core_steps: u64,
+    /// The number of steps that remain of the budget of the check. The backlogs take their share from it.
+    pub budget_left: u64,
     /// The number of steps that may be used to shrink a counterexample.
     pub shrinking_steps: u64,
+}
+
+/// The episodes of a [`Series`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// Only those that make the [`WorkerProfile`]. Otherwise the first series begins with them.
+    Profile,
+    /// The faults at the claim, the handler and the acknowledgment of a job that earlier series have left.
+    /// If all other faults then fit into the steps of the series, it injects those too, which saves a later series.
+    CorePoints,
+    /// The faults at all writes and events that earlier series have left. Without a fault, the series has the
+    /// holds, some random episodes, the races and the backlogs.
+    AllPoints,
+    /// Random episodes.
+    Random,
+}
+
+impl Series {
+    /// Returns whether the series aims at each point in turn.
+    pub fn is_sweep(self) -> bool {
+        matches!(self.extent, Extent::CorePoints | Extent::AllPoints)
+    }
 }
 
 /// A run that violates a property.

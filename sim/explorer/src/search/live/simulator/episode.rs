@@ -1,8 +1,9 @@
 //! The loop of an episode. It picks each step at random, and lets time pass while no step is enabled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
+use rowlock_engine::database::ServerEvent;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, ProcessId};
@@ -103,6 +104,7 @@ impl Episode<'_> {
                 next => {
                     round = Round::default();
                     self.favored = None;
+                    self.held = None;
                     self.run.is_busy = next.is_some();
                     self.wait(has_steps)?;
                 }
@@ -153,6 +155,12 @@ impl Episode<'_> {
         let is_eager = |choice: &Choice| !round.yielding.contains(choice);
         if enabled.iter().any(is_eager) {
             enabled.retain(is_eager);
+        }
+        let is_free = |choice: &Choice| self.global.process_of(*choice) != self.held;
+        if self.held.is_some() && enabled.iter().any(is_free) {
+            enabled.retain(is_free);
+        } else {
+            self.held = None;
         }
         let favored = self.favored;
         let is_favored = |choice: &Choice| self.global.process_of(*choice) == favored;
@@ -296,7 +304,10 @@ impl Episode<'_> {
         }
         self.check_end()?;
         let situation = self.situation(now, is_busy);
-        let server_timer = |limit| server_timer(self.global, limit);
+        let last_sites = &self.run.last_sites;
+        let server_timer = &mut |limit, ignored: &[Option<u64>]| {
+            server_timer(self.global, last_sites, limit, ignored)
+        };
         match self.run.pace.next(self.judge, &situation, server_timer) {
             Next::Wait { until, late } => {
                 self.record(Record::Waited { late });
@@ -337,23 +348,39 @@ impl Episode<'_> {
     }
 }
 
-/// Returns the first time up to `limit` at which a timeout or a sleep ends on the server.
-fn server_timer(global: &mut GlobalState, limit: i64) -> Option<i64> {
+/// Implements [`ServerTimers`](crate::search::live::pace::ServerTimers). `last_sites` has the digest of the last
+/// statement on each connection.
+fn server_timer(
+    global: &mut GlobalState,
+    last_sites: &BTreeMap<usize, Option<u64>>,
+    limit: i64,
+    ignored: &[Option<u64>],
+) -> Option<(i64, Option<u64>)> {
     let now = global.db.now_micros();
-    let current = global.server_events_at(now).len();
-    let mut has_event = |at: i64| global.server_events_at(at).len() > current;
-    if !has_event(limit) {
-        return None;
-    }
+    let current = global.server_events_at(now);
+    // Returns the last statement of a session that has a new event at this time.
+    let mut event_at = |at: i64| {
+        let events = global.server_events_at(at);
+        let new = events.into_iter().filter(|event| !current.contains(event));
+        let mut sites = new.map(|event| {
+            let (ServerEvent::Resume(session)
+            | ServerEvent::Continue(session)
+            | ServerEvent::Route(session, _)
+            | ServerEvent::Deadlock(session)
+            | ServerEvent::Expire(session)) = event;
+            let mut sites = last_sites.iter();
+            *sites.find(|(at, _)| global.server_id(**at) == session)?.1
+        });
+        sites.find(|site| !ignored.contains(site))
+    };
+    let mut first = (limit, event_at(limit)?);
     let mut before = now;
-    let mut after = limit;
-    while after - before > MILLISECOND {
-        let middle = before.midpoint(after);
-        if has_event(middle) {
-            after = middle;
-        } else {
-            before = middle;
+    while first.0 - before > MILLISECOND {
+        let middle = before.midpoint(first.0);
+        match event_at(middle) {
+            Some(site) => first = (middle, site),
+            None => before = middle,
         }
     }
-    Some(after)
+    Some(first)
 }

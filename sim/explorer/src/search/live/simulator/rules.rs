@@ -200,6 +200,7 @@ impl Episode<'_> {
                 self.set_starts(&workers, Some(self.now()));
                 return Ok(self.run.starts.len() > scheduled);
             }
+            Action::Hold => self.held = target.map(|target| target.worker),
             // The history says which workers are suspended.
             Action::Suspend(_) => {}
             Action::Crash(workers) => {

@@ -173,6 +173,8 @@ pub(super) struct Episode<'a> {
     pub(super) has_finished_jobs: bool,
     /// The process that runs alone until it has to wait.
     pub(super) favored: Option<usize>,
+    /// The worker that is [held](crate::search::live::plan::Action::Hold).
+    pub(super) held: Option<usize>,
     pub(super) sampler: Sampler,
 }
 
@@ -213,6 +215,7 @@ impl<'a> Episode<'a> {
             last_statements: BTreeMap::new(),
             has_finished_jobs: false,
             favored: None,
+            held: None,
             sampler: Sampler::new(plan.seed, 0),
         }
     }
