@@ -1,11 +1,13 @@
 //! The budget goes first to the faults that a job can meet, and a row without those is not a pass.
 
-use rowlock_model::fault::FaultKind::Delay;
+use rowlock_model::fault::FaultKind::{Delay, Shutdown};
 use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
-use crate::poller::{Poller, ids, lease, queue, queue_with, report_handled, run, sleep};
+use crate::poller::{
+    Poller, finish, ids, is_stopped_within, lease, queue, queue_with, report_handled, run, sleep,
+};
 
 /// Sends these statements once a second, on a connection of its own. Ends the program after an error.
 fn spawn_chores(process: &Process, statements: &'static [&'static str]) {
@@ -162,4 +164,33 @@ fn outbox(has_cursor: bool) -> Check {
 fn a_job_that_overtakes_another_is_found_without_luck() {
     outbox(true).run().assert_fails("none: NEVER");
     outbox(false).run().assert_passes("none: once");
+}
+
+/// After the shutdown, the other worker takes the second job. Its handler would outlast the lease if its
+/// timer were as late as those of idle workers.
+#[test]
+fn time_does_not_hurry_while_a_worker_handles_a_job() {
+    async fn main(process: Process) -> Outcome {
+        process.catch_sigterm();
+        spawn_chores(
+            &process,
+            &["SELECT 1", "SELECT 2", "SELECT 3", "SELECT 4", "SELECT 5"],
+        );
+        spawn_chores(
+            &process,
+            &["SELECT 6", "SELECT 7", "SELECT 8", "SELECT 9", "SELECT 10"],
+        );
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for job in ids(db, &lease("30 seconds", 1), &[]).await? {
+                sleep(&process, 18.0).await;
+                finish(&process, db, job).await?;
+            }
+            if is_stopped_within(&process, 1.0).await {
+                return Ok(());
+            }
+        }
+    }
+    let report = queue().workers(main).sweep(Shutdown).run();
+    report.assert_passes("none, shutdown: once");
 }

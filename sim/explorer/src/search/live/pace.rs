@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::fault::FaultKind;
 
 use super::history::{
-    Ending, Entry, EventRole, LostJob, Position, REPETITIONS_MAX, Record, Summary,
+    Ending, Entry, EventRole, JobRows, LostJob, Position, REPETITIONS_MAX, Record, Summary, Writer,
 };
 use super::judge::Judge;
 use super::plan::{Action, Order, PlaceKind, Plan, Punctuality};
@@ -159,6 +159,29 @@ struct EpisodePace {
     last_change: Option<Position>,
     /// Whether a worker has reported an event or changed rows.
     has_worked: bool,
+    /// The rows of the episode's jobs.
+    job_rows: JobRows,
+    /// The workers that may be handling a job. Each has changed the row of an unfinished job, and has
+    /// neither ended nor met a fault since.
+    holders: BTreeSet<usize>,
+}
+
+impl EpisodePace {
+    fn follow_holders(&mut self, entry: &Entry) {
+        let has_changed_job = self.job_rows.observe(entry);
+        match entry.record {
+            Record::Changed {
+                writer: Writer::Worker(worker),
+                ..
+            } if has_changed_job => drop(self.holders.insert(worker)),
+            Record::FaultBegan { worker, .. }
+            | Record::Disconnected { worker, .. }
+            | Record::Error { worker, .. }
+            | Record::Exited { worker, .. } => drop(self.holders.remove(&worker)),
+            Record::Unmet(None) => self.holders.clear(),
+            _ => {}
+        }
+    }
 }
 
 /// The part of a [`Pace`] that concerns the time since the last progress.
@@ -179,6 +202,8 @@ struct Lull {
     writers: BTreeSet<(u64, Option<u64>)>,
     /// How many jumps of the clock the server's timeouts have ended, by the digest of the statement before them.
     timeouts: BTreeMap<Option<u64>, u32>,
+    /// The time at which each worker first [held](EpisodePace::holders) a job.
+    first_claims: BTreeMap<usize, i64>,
     /// Whether one of `writers` has committed changes more than once, as a heartbeat does.
     has_periodic_write: bool,
     /// The number of steps at which the unfinished job is reported as lost. It is set once a
@@ -204,6 +229,10 @@ impl Pace {
     /// Follows an entry, which `summary` already includes.
     pub(crate) fn observe(&mut self, entry: &Entry, summary: &Summary) {
         let now = entry.micros;
+        self.episode.follow_holders(entry);
+        for worker in &self.episode.holders {
+            self.lull.first_claims.entry(*worker).or_insert(now);
+        }
         match &entry.record {
             Record::Began(_) => {
                 self.episode = EpisodePace::default();
@@ -348,8 +377,10 @@ impl Pace {
         let quiet_steps = situation.steps - quiet_from.steps;
         let quiet = self.quiet_time(summary, now, quiet_steps);
         let allowed = self.lateness_max(judge, situation, quiet_steps);
-        // A new write may be the first step of a recovery, whose other steps should follow soon.
-        let hurry = if summary.plan().timers.is_hurried && quiet > 0 && !has_new_writer {
+        // A hurried handler would outlast its lease. A new write may be the first step of a recovery, whose
+        // other steps should follow soon.
+        let is_idle = self.episode.holders.is_empty() && !has_new_writer;
+        let hurry = if summary.plan().timers.is_hurried && quiet > 0 && is_idle {
             self.hurried_lateness(summary, situation)
         } else {
             0
@@ -418,7 +449,11 @@ impl Pace {
         } else if is_done {
             (now - self.lull.since) * HASTE
         } else {
-            now - self.lull.since
+            // Hurried timers carry the clock far before a job is recovered. Its handler would outlast the lease
+            // if its timers were late in proportion to that wait.
+            let claims = self.lull.first_claims.values().copied();
+            let last_claim = claims.max().filter(|_| summary.plan().timers.is_hurried);
+            now - last_claim.unwrap_or(self.lull.since)
         }
     }
 

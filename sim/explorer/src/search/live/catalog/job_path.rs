@@ -4,7 +4,7 @@
 //! fault at each of them. A job is typically lost or repeated by a fault at one of three *core points* of its
 //! path, so those come first, and a row of the table cannot pass without them.
 
-use crate::search::live::history::{Claims, Entry, EventRole, Record};
+use crate::search::live::history::{Entry, EventRole, JobRows, Record};
 use crate::search::live::plan::{Place, PlaceKind};
 
 /// A point that every kind of fault must reach, if it is possible there.
@@ -100,8 +100,7 @@ fn visits(entries: &[Entry]) -> (Vec<Visit>, Option<usize>) {
     let mut handler = None;
     let mut waits = 0;
     let mut jobs = 0;
-    // This gets no events, so it follows the rows of the job beyond its handler.
-    let mut claims = Claims::default();
+    let mut rows = JobRows::default();
     for entry in entries {
         match entry.record {
             Record::JobBegun => jobs += 1,
@@ -113,9 +112,10 @@ fn visits(entries: &[Entry]) -> (Vec<Visit>, Option<usize>) {
                 changes_job: false,
             }),
             Record::Changed { writer, .. } if jobs == 1 || !writer.is_producer() => {
-                claims.observe(entry);
-                if let Some(visit) = visits.last_mut() {
-                    visit.changes_job |= !std::mem::take(&mut claims.taken).is_empty();
+                if rows.observe(entry)
+                    && let Some(visit) = visits.last_mut()
+                {
+                    visit.changes_job = true;
                 }
             }
             Record::Event {

@@ -6,6 +6,7 @@
 
 mod claims;
 mod doubts;
+mod job_rows;
 mod record;
 mod submission;
 mod summary;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::claims::Claims;
 pub(crate) use self::doubts::Doubt;
+pub(crate) use self::job_rows::JobRows;
 pub(crate) use self::record::{
     Ending, Entry, EventRole, Exit, LostJob, Position, Postponement, Reaction, Record, RowChange,
     Writer,
