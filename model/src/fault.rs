@@ -204,7 +204,8 @@ pub enum Orders {
 /// A job that was handled again after a fault, which the contract of a job queue allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repetition {
-    /// The shortest pause or slow reply after which a job was repeated, in milliseconds, if that is known.
+    /// The shortest pause or slow reply after which a job was repeated, in milliseconds. It is `None` unless
+    /// that length was measured, so it is never merely the length of the delay that happened to be injected.
     pub pause_ms: Option<u64>,
     /// One run in which a job was repeated, if one was kept.
     pub example: Option<Box<Violation>>,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::Guarantee;
 use crate::inconclusive::{IncompleteReason, SearchStage};
 use crate::note::Note;
-use crate::verdict::{Exploration, Verdict};
+use crate::verdict::{Exploration, Verdict, Violation};
 
 /// Why a search has left out some runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +89,10 @@ impl LeftoverKind {
 pub struct Leftover {
     /// Why the runs were left out.
     pub kind: LeftoverKind,
+    /// The steps that lead to the point at which a run was abandoned, if they are known. The run
+    /// violates no property, and has this type so that a report can draw it like a counterexample.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<Violation>>,
     text: String,
     stage: Option<SearchStage>,
     notes: Vec<Note>,
@@ -102,6 +106,7 @@ impl Leftover {
         let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
         let leftover = Leftover {
             kind,
+            run: None,
             text: first.to_owned(),
             stage: None,
             notes: Vec::new(),
@@ -180,6 +185,16 @@ impl Leftover {
 }
 
 impl Exploration {
+    /// Returns the [run](Leftover::run) whose abandonment is the reason of the verdict `incomplete`.
+    pub fn stopped_run(&self) -> Option<&Violation> {
+        let Verdict::Incomplete(reason) = &self.verdict else {
+            return None;
+        };
+        let mut leftovers = self.leftovers.iter();
+        let cause = leftovers.find(|leftover| leftover.reason().as_ref() == Some(reason))?;
+        cause.run.as_deref()
+    }
+
     /// Records what the search has left out, and weakens its result accordingly. A leftover that
     /// rules out `holds` must be added before the [violations](Self::add_violations) that the search
     /// has continued past, since it also weakens the verdict that remains without them.
@@ -227,7 +242,6 @@ mod tests {
     use crate::finding::FindingKind;
     use crate::inconclusive::VacuousReason;
     use crate::scope::Scope;
-    use crate::verdict::Violation;
     use crate::verdict::tests::violation;
 
     /// Returns the result of a search that has one note of its own.
@@ -293,6 +307,17 @@ mod tests {
         };
         let found = conclude(Verdict::Violated(Box::new(unfinished)), &leftovers);
         assert_eq!(found.verdict.to_string(), "incomplete: it hangs");
+    }
+
+    #[test]
+    fn only_the_run_of_the_leftover_that_gives_the_reason_is_the_stopped_run() {
+        let mut with_run = hang();
+        with_run.run = Some(Box::new(violation(FindingKind::Failed)));
+        let limit = Leftover::new(LeftoverKind::Limit, "time limit");
+        let found = conclude(Verdict::Holds, &[with_run.clone(), limit.clone()]);
+        assert_eq!(found.stopped_run(), with_run.run.as_deref());
+        let found = conclude(Verdict::Holds, &[limit, with_run]);
+        assert_eq!(found.stopped_run(), None);
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fault::FaultKind;
+
 /// A remark on a verdict, in one sentence.
 ///
 /// A note may mention a setting, which is spelled differently in a scenario file and on the command
@@ -13,6 +15,9 @@ use serde::{Deserialize, Serialize};
 pub struct Note {
     /// What the note is about.
     pub kind: NoteKind,
+    /// Where a report shows the note.
+    #[serde(default)]
+    pub placement: Placement,
     /// The text before the first setting.
     text: String,
     /// Each setting, with its value and the text that follows it.
@@ -29,6 +34,21 @@ pub enum NoteKind {
     Assumption,
     /// How the verdict came about, or what to do about it.
     Hint,
+}
+
+/// The place of a [`Note`] in a report. Verbose reports and JSON have every note.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Placement {
+    /// The note concerns the whole verdict, and is always shown.
+    #[default]
+    Verdict,
+    /// The note weakens the [row](crate::fault::FaultRow) of this kind of fault, or with `None` the row
+    /// without a fault. It is always shown, and below that row if the report has it.
+    Row(Option<FaultKind>),
+    /// The short report of a pass leaves the note out. Such a note is true of nearly every program, or
+    /// explains something that the table of faults already states.
+    Background,
 }
 
 /// A setting that a [`Note`] recommends, or a bound that it names.
@@ -91,6 +111,7 @@ impl Note {
     pub fn new(kind: NoteKind, text: impl Into<String>) -> Note {
         Note {
             kind,
+            placement: Placement::Verdict,
             text: text.into(),
             settings: Vec::new(),
         }
@@ -109,6 +130,20 @@ impl Note {
     /// Creates a note of the kind [`NoteKind::Hint`].
     pub fn hint(text: impl Into<String>) -> Note {
         Note::new(NoteKind::Hint, text)
+    }
+
+    /// Marks the note as one that weakens the [row](Placement::Row) of `fault`.
+    #[must_use]
+    pub fn under_row(mut self, fault: Option<FaultKind>) -> Note {
+        self.placement = Placement::Row(fault);
+        self
+    }
+
+    /// Marks the note as [background](Placement::Background), which the short report of a pass leaves out.
+    #[must_use]
+    pub fn in_background(mut self) -> Note {
+        self.placement = Placement::Background;
+        self
     }
 
     /// Continues the sentence with the phrase for `setting`, and then with `rest`.

@@ -227,11 +227,20 @@ impl Scope {
         if bounds.crashes > 0 && !self.crash_only.is_empty() {
             allowed[0] += &format!(" (only of {})", self.crash_only.join(" or "));
         }
-        if allowed.is_empty() {
-            "no faults".to_owned()
-        } else {
+        if !allowed.is_empty() {
             allowed.join(", ")
+        } else if self.has_delays() {
+            "no faults other than delays".to_owned()
+        } else {
+            "no faults".to_owned()
         }
+    }
+
+    /// Returns whether a search of programs has covered runs with delays, which count as faults.
+    fn has_delays(&self) -> bool {
+        let level = self.delays;
+        level.is_some_and(|level| level.count > 0 || level.is_exhaustive)
+            || (self.schedules_file_locks && self.bounds.delays > Some(0))
     }
 
     /// Returns the phrases, such as `no faults`, that describe the scope of a check of workers that
@@ -352,7 +361,8 @@ impl Scope {
         if bounds.rounds > 0 && self.uses(BoundKind::Rounds) {
             clauses.push(counted(bounds.rounds, "round", "rounds") + each);
         }
-        if self.uses(BoundKind::Preemptions) {
+        // The user cannot tell which statements of a program could have been paused.
+        if self.uses(BoundKind::Preemptions) || (self.has_programs && !self.backend.is_real()) {
             clauses.push(match bounds.preemptions {
                 0 => "atomic statements".to_owned(),
                 count => counted(count, "preemption", "preemptions"),
@@ -388,20 +398,26 @@ impl Scope {
         let connections = counted(self.pool_size, "connection", "connections");
         (self.pool_size > 0).then(|| format!("behind a pooler with {connections}"))
     }
-}
 
-impl fmt::Display for Scope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.server)?;
+    /// Names the server and the processes, as in `PostgreSQL 18; 2 copies of worker, 1 copy of reaper`.
+    pub fn participants(&self) -> String {
+        let mut text = self.server.clone();
         if let Some(pooler) = self.pooler() {
-            write!(f, " {pooler}")?;
+            text += &format!(" {pooler}");
         }
         for (at, (name, count)) in self.processes.iter().enumerate() {
             // A name such as `withdraw` or `POST /buy` has no plural.
             let copies = counted(*count as u64, "copy", "copies");
-            write!(f, "{} {copies} of {name}", if at == 0 { ';' } else { ',' })?;
+            text += &format!("{} {copies} of {name}", if at == 0 { ';' } else { ',' });
         }
-        write!(f, "; {}", self.clauses(false).join("; "))
+        text
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let clauses = self.clauses(false).join("; ");
+        write!(f, "{}; {clauses}", self.participants())
     }
 }
 
@@ -481,6 +497,36 @@ mod tests {
             });
             assert!(scope.to_string().contains(" 10 s;"), "{scope}");
         }
+    }
+
+    #[test]
+    fn a_scope_with_delays_does_not_claim_to_have_no_faults() {
+        for (count, is_exhaustive, faults) in [
+            (0, false, "no faults"),
+            (0, true, "no faults other than delays"),
+            (2, false, "no faults other than delays"),
+        ] {
+            let delays = Some(DelayLevel {
+                count,
+                is_exhaustive,
+                omits_pauses: false,
+            });
+            let scope = Scope {
+                delays,
+                ..Scope::default()
+            };
+            assert_eq!(scope.clauses(false)[0], faults);
+        }
+    }
+
+    #[test]
+    fn the_scope_of_programs_on_the_simulator_always_states_the_preemptions() {
+        let mut scope = Scope {
+            has_programs: true,
+            ..bounded()
+        };
+        scope.set_used(BoundKind::Preemptions, false);
+        assert!(scope.to_string().contains("2 preemptions"), "{scope}");
     }
 
     #[test]
