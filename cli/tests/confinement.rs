@@ -37,7 +37,7 @@ fn each_run_changes_its_own_copies_of_the_files() {
     assert_reports(
         &run(project.path(), &options, &command),
         0,
-        &[" holds ", "/once,"],
+        &[" holds ", "/made,"],
     );
     let options = ["--count=1", "--never-reports=done"];
     let command = format!("({worker}) && mkdir once && echo done >&3");

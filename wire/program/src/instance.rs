@@ -5,6 +5,7 @@ mod driven;
 mod server_clock;
 mod templates;
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Request;
-use rowlock_supervisor::{Config, Environment, Supervisor};
+use rowlock_supervisor::{Config, Environment, FileChange, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
@@ -382,13 +383,14 @@ impl Instance {
     /// count.
     pub fn shares_files(&self) -> bool {
         let usage = self.supervisor().map(Supervisor::usage);
-        usage.is_some_and(|usage| usage.changed_file.is_some() || usage.has_locked_file)
+        usage.is_some_and(|usage| !usage.changed_files.is_empty() || usage.has_locked_file)
     }
 
-    /// Returns the first file that the program has changed in its view after its start, other than by
-    /// appending to it.
-    pub fn changed_file(&self) -> Option<PathBuf> {
-        self.supervisor()?.usage().changed_file
+    /// Returns the files that the program has changed in its view after its start, other than by
+    /// appending to them.
+    pub fn changed_files(&self) -> BTreeMap<PathBuf, FileChange> {
+        let usage = self.supervisor().map(Supervisor::usage);
+        usage.map(|usage| usage.changed_files).unwrap_or_default()
     }
 
     fn view(&self) -> Option<&PrivateView> {

@@ -88,7 +88,8 @@ pub use instance::{Admission, Availability, Instance, Templates, closing_error};
 pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
 pub use rowlock_supervisor::{
-    Address, Cost, Environment, REFUSALS_PER_TIMER, Supervisor, restore_descriptor_limit, sqlite,
+    Address, Cost, Environment, FileChange, REFUSALS_PER_TIMER, Supervisor,
+    restore_descriptor_limit, sqlite,
 };
 pub use scanning::{DatabaseService, Scanning};
 pub use stack_logger::{GoWrite, SqliteStatement};

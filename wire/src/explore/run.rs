@@ -234,6 +234,8 @@ pub(super) struct Run {
     program: Box<dyn Driven>,
     greeting: Greeting,
     denials: Denials,
+    /// The seed of the program's random numbers, or `None` if it gets real ones.
+    seed: Option<u64>,
     /// The number of operations, such as network connections, that the supervisor had denied when
     /// the program was last idle.
     known_denials: usize,
@@ -291,6 +293,7 @@ impl Run {
             has_virtual_time: true,
             wall_micros: Some(clock.shown()),
         });
+        let seed = virtuality.as_ref().map(|(_, seed)| *seed);
         count_work(START_WORK);
         let active_since = real_time_micros();
         let program = match source {
@@ -305,6 +308,7 @@ impl Run {
             program: program?,
             greeting: greeting.clone(),
             denials,
+            seed,
             known_denials: 0,
             links: BTreeMap::new(),
             sessions: 0,

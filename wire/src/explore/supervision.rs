@@ -1,12 +1,12 @@
 //! States the assumptions under which a supervised program was explored.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
-use rowlock_program::{DatabaseUse, Denial, Instance, SqliteFile};
+use rowlock_program::{DatabaseUse, Denial, FileChange, Instance, SqliteFile};
 
 /// A log, shared by all runs of a program, of what it did outside the simulated database:
 /// operations that the supervisor denied, services that it used without Rowlock scheduling the
@@ -23,8 +23,45 @@ struct NetworkLog {
     /// control, which is anything but a plain HTTP call.
     unscheduled: BTreeSet<String>,
     database: DatabaseUse,
-    /// The first file that a run has changed.
-    changed_file: Option<PathBuf>,
+    files: ChangedFiles,
+}
+
+/// The limit on the size of [`ChangedFiles::short_lived`].
+const SHORT_LIVED_MAX: usize = 1_024;
+
+/// Finds a file that one instance of a program changes, and that another instance could look up.
+#[derive(Default)]
+struct ChangedFiles {
+    /// The first such file.
+    shared: Option<PathBuf>,
+    /// The files that an instance has created and removed again without waiting in between, each with the
+    /// random seed of that instance. No other instance can find such a file unless it uses the same name.
+    /// The C library creates a semaphore in this way, under a random name.
+    short_lived: BTreeMap<PathBuf, Option<u64>>,
+}
+
+impl ChangedFiles {
+    /// Adds the `changes` that an instance with this `seed` has made until it began to wait.
+    fn add(&mut self, changes: BTreeMap<PathBuf, FileChange>, seed: Option<u64>) {
+        for (path, change) in changes {
+            if self.shared.is_some() || is_jvm_counters(&path) {
+                continue;
+            }
+            let earlier = self.short_lived.get(&path);
+            if change != FileChange::Undone || earlier.is_some_and(|other| *other != seed) {
+                self.shared = Some(path);
+            } else if self.short_lived.len() < SHORT_LIVED_MAX {
+                self.short_lived.insert(path, seed);
+            }
+        }
+    }
+}
+
+/// Returns whether `path` is in the directory in which each JVM keeps its own performance counters, such
+/// as `/tmp/hsperfdata_root`. A JVM lists that directory only to delete the files of dead processes.
+fn is_jvm_counters(path: &Path) -> bool {
+    let mut names = path.iter().rev().take(2);
+    names.any(|name| name.as_encoded_bytes().starts_with(b"hsperfdata_"))
 }
 
 impl Denials {
@@ -32,12 +69,13 @@ impl Denials {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn record(&self, instance: &Instance) {
+    /// Adds what an idle `instance` has done so far. `seed` is its random seed, if it was given one.
+    pub(super) fn record(&self, instance: &Instance, seed: Option<u64>) {
         let mut log = self.log();
         let all = log.denial.take().into_iter().chain(instance.denials());
         log.denial = all.min_by_key(|denial| !denial.ends_run());
         log.unscheduled.extend(instance.unscheduled_services());
-        log.changed_file = log.changed_file.take().or_else(|| instance.changed_file());
+        log.files.add(instance.changed_files(), seed);
         log.database = instance.database_use().max(log.database.clone());
     }
 
@@ -78,9 +116,9 @@ impl Denials {
         )
     }
 
-    /// Returns a note if the program has changed a file, which its other instances have not seen.
+    /// Returns a note if the program has changed a file that its other instances could have looked up.
     pub(super) fn note_on_files(&self, name: &str) -> Option<Note> {
-        let path = self.log().changed_file.clone()?;
+        let path = self.log().files.shared.clone()?;
         Some(Note::hint(format!(
             "`{name}` changes {}, and on the simulator each process has its own copy of the files; \
              if they share data or a lock through a file, this result may be wrong, so check on a \
@@ -123,5 +161,45 @@ fn advise(start: &str, denial: &Denial) -> Note {
             ", or if it cannot affect the result, ",
         )
         .setting(Setting::TrustService, "")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use FileChange::{Created, Modified, Undone};
+
+    use super::*;
+
+    /// Returns the shared file after each of `changes` was made by an instance with the given seed.
+    fn shared(changes: &[(&str, FileChange, u64)]) -> Option<PathBuf> {
+        let mut files = ChangedFiles::default();
+        for &(path, change, seed) in changes {
+            files.add([(path.into(), change)].into(), Some(seed));
+        }
+        files.shared
+    }
+
+    #[test]
+    fn a_short_lived_file_is_shared_only_if_another_instance_uses_its_name() {
+        let first = ("/dev/shm/sem.a", Undone, 1);
+        assert_eq!(shared(&[first, first, ("/dev/shm/sem.b", Undone, 2)]), None);
+        let same_name = (first.0, Undone, 2);
+        assert_eq!(shared(&[first, same_name]), Some(first.0.into()));
+    }
+
+    #[test]
+    fn a_file_that_exists_during_a_wait_is_shared() {
+        for change in [Created, Modified] {
+            let changes = [("/app/lock", change, 1), ("/app/lock", Undone, 1)];
+            assert_eq!(shared(&changes), Some("/app/lock".into()));
+        }
+    }
+
+    #[test]
+    fn the_counters_of_a_jvm_do_not_hide_a_later_file() {
+        let counters = ("/tmp/hsperfdata_root/5000100", Modified, 1);
+        assert_eq!(shared(&[counters]), None);
+        let lock = ("/app/lock", Created, 1);
+        assert_eq!(shared(&[counters, lock]), Some(lock.0.into()));
     }
 }

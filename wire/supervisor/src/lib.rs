@@ -298,10 +298,10 @@ pub struct Usage {
     pub services: Vec<Address>,
     /// The distinct attempts that were denied, in order.
     pub denied: Vec<Attempt>,
-    /// The first file that the program has changed since [`Supervisor::begin_work`]. Appending, as
-    /// to a log, does not count. Another process that shares the program's [`View`] could notice
-    /// such a change.
-    pub changed_file: Option<PathBuf>,
+    /// The files that the program has changed since [`Supervisor::begin_work`], up to a few hundred.
+    /// Appending, as to a log, does not count. Another process that shares the program's [`View`] could
+    /// notice such a change.
+    pub changed_files: BTreeMap<PathBuf, FileChange>,
     /// Whether the program has locked a file since [`Supervisor::begin_work`].
     pub has_locked_file: bool,
     /// For a [server](Listening), maps each hard-coded TCP port that it asked to bind to the port
@@ -309,6 +309,17 @@ pub struct Usage {
     pub moved_ports: BTreeMap<u16, u16>,
     /// The number of connections that were refused because the [server was down](Config::is_server_down).
     pub refusals: u64,
+}
+
+/// What remains of the changes that a program has made to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileChange {
+    /// The file did not exist before, and exists now.
+    Created,
+    /// The program has created the file and removed it again, so nothing remains.
+    Undone,
+    /// The file existed before, and the program has modified or removed it.
+    Modified,
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a

@@ -162,7 +162,7 @@ impl Run {
         let Some(instance) = self.program.instance() else {
             return result;
         };
-        self.denials.record(instance);
+        self.denials.record(instance, self.seed);
         let has_failed = has_failed(self.exit.as_ref(), &self.responses);
         let denials = instance.denials();
         let known = std::mem::replace(&mut self.known_denials, denials.len());

@@ -23,7 +23,7 @@ use super::listeners::{numbered_entries, read};
 use super::tracer::{Answer, Call, OnExit, State};
 use super::view::{DEVICES, View, descriptor_path};
 use super::{monotonic, overlay, paths};
-use crate::Target;
+use crate::{FileChange, Target};
 
 /// The flags with which `open` may change a file.
 pub(super) const OPEN_FLAGS: [i32; 4] =
@@ -44,6 +44,9 @@ pub(super) const FLAG_REQUESTS: [i32; 2] = [0x4008_6602, 0x401c_5820];
 /// The maximum number of paths that are recorded in [`FileLog::written`], the list of the files
 /// that a program has opened for writing.
 const WRITTEN_MAX: usize = 256;
+
+/// The maximum number of paths in [`Usage::changed_files`](crate::Usage::changed_files).
+const CHANGED_MAX: usize = 256;
 
 /// What a call does to its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +159,8 @@ pub(super) struct FileLog {
     pub(super) written: Vec<PathBuf>,
     /// The device and the inode of each named pipe that the program has created.
     own_pipes: BTreeSet<(u64, u64)>,
+    /// The files that calls in progress are about to change, and that did not exist before those calls.
+    absent: BTreeSet<PathBuf>,
     has_locked: bool,
 }
 
@@ -418,6 +423,11 @@ impl State {
             // If the copy fails, the program's system call fails too, and that is reported.
             let _ = copy_within(&view, &change.path, &change.path);
         }
+        for path in change.destination.iter().chain([&change.path]) {
+            if view.metadata(path, false).is_none() {
+                self.files.absent.insert(path.clone());
+            }
+        }
         Ok(Answer::Change(*call, OnExit::EndChange(*call)))
     }
 
@@ -458,7 +468,7 @@ impl State {
             let is_ordinary = file.is_some_and(|file| file.is_file());
             if is_ordinary && !change.path.starts_with("/proc") {
                 if result >= 0 && flags & libc::O_APPEND == 0 {
-                    self.note_change(&visible);
+                    self.note_change(&change.path, &view);
                 }
                 let written = &mut self.files.written;
                 if written.len() < WRITTEN_MAX && !written.contains(&visible) {
@@ -466,24 +476,47 @@ impl State {
                 }
             }
         } else if result == 0 {
-            self.note_change(&visible);
+            for path in change.destination.iter().chain([&change.path]) {
+                self.note_change(path, &view);
+            }
             let is_new = matches!(call.number, calls::SYS_mknod | libc::SYS_mknodat);
             let pipe = file.filter(|file| is_new && file.file_type().is_fifo());
             self.files
                 .own_pipes
                 .extend(pipe.map(|pipe| (pipe.dev(), pipe.ino())));
         }
+        for path in change.destination.iter().chain([&change.path]) {
+            self.files.absent.remove(path);
+        }
         self.explain_failure(change.obstacle(&view), result)
     }
 
-    fn note_change(&mut self, path: &Path) {
+    /// Records that a call has changed the file at the resolved `path`.
+    fn note_change(&mut self, path: &Path, view: &View) {
+        let visible = view.visible_path(path);
         let is_scheduled = self
             .config
             .sqlite
             .iter()
-            .any(|(file, _)| file.part(path).is_some());
-        if self.is_working && !is_scheduled && self.usage.changed_file.is_none() {
-            self.usage.changed_file = Some(path.to_owned());
+            .any(|(file, _)| file.part(&visible).is_some());
+        if !self.is_working || is_scheduled {
+            return;
+        }
+        let changes = &mut self.usage.changed_files;
+        let is_new = match changes.get(&visible) {
+            Some(earlier) => *earlier != FileChange::Modified,
+            None => self.files.absent.contains(path),
+        };
+        let change = match (is_new, view.metadata(path, false)) {
+            (true, Some(_)) => FileChange::Created,
+            (true, None) => FileChange::Undone,
+            (false, _) => FileChange::Modified,
+        };
+        if changes.len() >= CHANGED_MAX {
+            changes.retain(|_, change| *change != FileChange::Undone);
+        }
+        if changes.len() < CHANGED_MAX || changes.contains_key(&visible) {
+            changes.insert(visible, change);
         }
     }
 
