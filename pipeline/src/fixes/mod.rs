@@ -29,6 +29,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
+use rowlock_model::cause::Pattern;
+use rowlock_model::fault::NO_JOB_IS_LOST;
+use rowlock_model::{Guarantee, Property};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::fixes::{Change, Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch, Process};
@@ -123,6 +126,9 @@ impl Checker<'_> {
         // `rowlock merge` reports the results of programs that ran in shards, and may not be
         // allowed to run those programs itself.
         let is_forbidden = selected.case.has_programs() && !explore.allow_programs;
+        let is_unfit = report
+            .violation()
+            .is_some_and(|found| !may_be_fixed_by_trial(found));
         // Only a lock is tried for workers, which needs a stale read. A real server has no episodes
         // in which to try it.
         let has_no_trial = is_live
@@ -131,7 +137,12 @@ impl Checker<'_> {
                     || !found.verdict.violation().is_some_and(Violation::has_cause)
             });
         // The statements of a program on SQLite never leave its process, so nothing can rewrite them.
-        if !is_wanted || has_no_trial || is_forbidden || selected.case.has_programs_on_sqlite() {
+        if !is_wanted
+            || is_unfit
+            || has_no_trial
+            || is_forbidden
+            || selected.case.has_programs_on_sqlite()
+        {
             return Ok(());
         }
         let advice = report.fixes.replace(Fixes {
@@ -177,6 +188,23 @@ impl Checker<'_> {
         report.fixes = Some(fixes);
         Ok(())
     }
+}
+
+/// Returns whether the changes that Rowlock can try, such as a lock or a higher isolation level, fit the
+/// kind of `violation`. They keep processes from interfering with each other. That neither brings back a
+/// lost job, nor releases a leaked lock, nor keeps a lease from expiring.
+fn may_be_fixed_by_trial(violation: &Violation) -> bool {
+    let property = &violation.property;
+    let pattern = violation
+        .trace
+        .as_ref()
+        .and_then(|trace| trace.cause.pattern);
+    // A lock can help a worker that checks its lease, and loses it before the write that relies on that.
+    let is_expiry = pattern == Some(Pattern::ExpiredLease) && !violation.has_cause();
+    !(is_expiry
+        || property.is_stated_as(NO_JOB_IS_LOST)
+        || *property == Property::Stalled
+        || *property == Guarantee::NoLeak)
 }
 
 /// Derives the candidate fixes for a violation and tries them in order, until one removes the race.
@@ -303,4 +331,30 @@ fn common_orms(case: &Case) -> Option<&'static [Orm]> {
     });
     let first = languages.next()??;
     languages.all(|other| other == Some(first)).then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::inspection::Trace;
+
+    use super::*;
+    use crate::simulation::live::tests::violated;
+
+    #[test]
+    fn nothing_is_tried_for_a_lost_job_a_leak_or_an_expired_lease() {
+        let fits = |property: Property, pattern| {
+            let mut violation = violated().violation().unwrap().clone();
+            violation.property = property;
+            let mut trace = Trace::default();
+            trace.cause.pattern = pattern;
+            violation.trace = Some(Box::new(trace));
+            may_be_fixed_by_trial(&violation)
+        };
+        let stated = || Property::from_name("one delivery");
+        assert!(fits(stated(), None));
+        assert!(fits(stated(), Some(Pattern::LostUpdate)));
+        assert!(!fits(stated(), Some(Pattern::ExpiredLease)));
+        assert!(!fits(Property::from_name(NO_JOB_IS_LOST), None));
+        assert!(!fits(Guarantee::NoLeak.into(), None));
+    }
 }
