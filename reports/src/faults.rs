@@ -6,12 +6,13 @@ use rowlock_model::fault::{
     FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders, RowNote,
 };
 use rowlock_model::live::rough_duration_text;
+use rowlock_model::note::Placement;
 use serde::Serialize;
 
 use crate::brief;
-use crate::layout::{padding, pluralize, width};
+use crate::layout::{padding, pluralize, width, wrap};
 use crate::style::paint;
-use crate::terminal::RenderOptions;
+use crate::terminal::{Remark, RenderOptions};
 
 /// Returns the name of the row's kind of fault, or `none`.
 fn name(row: &FaultRow) -> &'static str {
@@ -107,6 +108,46 @@ fn cells(table: &FaultTable) -> Vec<[String; 3]> {
 
 /// Renders the table as lines with aligned columns. The notes of a row follow it, one on each line.
 pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
+    lines_with_caveats(table, &[], usize::MAX)
+}
+
+/// Returns whether `remark` belongs under one of the rows of `table`.
+pub(crate) fn has_row_for(table: &FaultTable, remark: &Remark) -> bool {
+    let mut rows = table.rows.iter();
+    rows.any(|row| remark.placement == Placement::Row(row.fault))
+}
+
+/// Returns those of `remarks` that are printed under `row`, each with its label. A sentence that concerns
+/// several rows is printed only under the first, and its label names them all.
+fn caveats(table: &FaultTable, row: &FaultRow, remarks: &[Remark]) -> Vec<String> {
+    let is_on = |remark: &Remark, row: &FaultRow| remark.placement == Placement::Row(row.fault);
+    let mut caveats = Vec::new();
+    for remark in remarks.iter().filter(|remark| is_on(remark, row)) {
+        let text = &remark.text;
+        let is_concerned =
+            |row: &&FaultRow| remarks.iter().any(|it| it.text == *text && is_on(it, row));
+        let names = Vec::from_iter(table.rows.iter().filter(is_concerned).map(name));
+        let caveat = match &names[..] {
+            [first, ..] if *first != name(row) => continue,
+            [earlier @ .., last] if !earlier.is_empty() => {
+                format!("note on {} and {last}: {text}", earlier.join(", "))
+            }
+            _ => format!("note: {text}"),
+        };
+        if !caveats.contains(&caveat) {
+            caveats.push(caveat);
+        }
+    }
+    caveats
+}
+
+/// Like [`lines`], but a row is also followed by those of `remarks` that weaken it. The notes are wrapped
+/// so that no line of theirs is wider than `room`.
+pub(crate) fn lines_with_caveats(
+    table: &FaultTable,
+    remarks: &[Remark],
+    room: usize,
+) -> Vec<String> {
     let cells = cells(table);
     // A violated row has no third cell, so a long name of a property does not widen its column.
     let column = |at: usize| {
@@ -121,14 +162,14 @@ pub(crate) fn lines(table: &FaultTable) -> Vec<String> {
             .to_owned()
     };
     let mut lines = Vec::from_iter(cells.first().map(line));
-    let indent = padding("", column(0));
+    let indent = padding("", column(0) + 2);
     for (row, cells) in table.rows.iter().zip(cells.iter().skip(1)) {
         lines.push(line(cells));
-        lines.extend(
-            row.notes
-                .values()
-                .map(|text| format!("{indent}  note: {text}")),
-        );
+        let own = row.notes.values().map(|text| format!("note: {text}"));
+        for note in own.chain(caveats(table, row, remarks)) {
+            let wrapped = wrap(&note, room.saturating_sub(indent.len()), 2);
+            lines.extend(wrapped.iter().map(|line| format!("{indent}{line}")));
+        }
     }
     lines
 }
@@ -276,6 +317,26 @@ mod tests {
         assert_eq!(lines(&table)[3], "       note: job 4 waited");
         let notes = &json!(TableObject::new(&table))["rows"][1]["notes"];
         assert_eq!(*notes, json!({"claimed-job": "job 4 waited"}));
+    }
+
+    #[test]
+    fn a_caveat_is_printed_once_under_the_first_row_that_it_weakens() {
+        let on = |fault, text: &str| Remark {
+            text: text.to_owned(),
+            placement: Placement::Row(fault),
+        };
+        let remarks = [
+            on(Some(FaultKind::Drop), "a worker was restarted"),
+            on(None, "old jobs were not tried"),
+            on(Some(FaultKind::Delay), "a worker was restarted"),
+            on(Some(FaultKind::Kill), "this row is missing"),
+        ];
+        let lines = lines_with_caveats(&queue(), &remarks, 45);
+        assert_eq!(lines[2], "       note: old jobs were not tried");
+        assert_eq!(lines[4], "       note on delay and drop: a worker was");
+        assert_eq!(lines[5], "         restarted");
+        assert_eq!(lines.len(), 8);
+        assert!(!has_row_for(&queue(), &remarks[3]));
     }
 
     #[test]

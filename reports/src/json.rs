@@ -69,7 +69,7 @@ struct CaseObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     remainder: Option<String>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    notes: &'a [String],
+    notes: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     events: Option<usize>,
     /// The source line at which the counterexample is reported.
@@ -399,7 +399,7 @@ pub fn case(result: &CaseResult) -> String {
         remainder: exploration
             .filter(|e| e.remainder != Remainder::Unknown)
             .map(|e| e.verdict_without_violations().to_string()),
-        notes: &result.notes,
+        notes: result.note_texts(),
         events: violation.map(|v| v.schedule.events.len()),
         location: violation.and_then(blame::location).map(FrameObject::new),
         answers: violation.map_or(&[], |v| &v.answers),

@@ -53,5 +53,5 @@ pub mod unforced;
 pub use diagnose::Diagnostic;
 pub use frame::Frame;
 pub use style::Palette;
-pub use terminal::{Case, CaseResult, Columns, RenderOptions, Tally};
+pub use terminal::{Case, CaseResult, Columns, Remark, RenderOptions, Tally};
 pub use timeline::Timeline;

@@ -191,7 +191,9 @@ pub fn line(report: &ReplayReport, columns: Columns, options: &RenderOptions) ->
         Some(_) => report.result(),
         None => format!("{}: {}", report.schedule, report.result()),
     };
-    let mut line = columns.line(report.status(), &report.case, &result, &cost, options);
+    let status = report.status();
+    let word = status.replay_word(report.property.is_some() && !report.is_for_review);
+    let mut line = columns.line_with_word((status, word), &report.case, &result, &cost, options);
     if let Some(text) = report.recurrence() {
         line.push_str(&continuation(&text, Style::new(), options));
     }

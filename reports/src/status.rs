@@ -41,6 +41,15 @@ impl Status {
         }
     }
 
+    /// Like [`word`](Self::word), for the replay of a schedule. If that is a saved violation
+    /// (`is_violation`), a success means that the bug has occurred again, which `PASS` would seem to deny.
+    pub(crate) fn replay_word(self, is_violation: bool) -> &'static str {
+        match self {
+            Status::Pass if is_violation => "REPRODUCED",
+            status => status.word(),
+        }
+    }
+
     /// Returns whether the status is compatible with exit code 0.
     pub fn is_success(self) -> bool {
         self <= Status::Known
@@ -70,7 +79,11 @@ pub(crate) struct StatusLine<'a> {
 impl StatusLine<'_> {
     /// Renders the line without a final newline. What does not fit moves to continuation lines.
     pub(crate) fn render(&self, options: &RenderOptions) -> String {
-        let word = self.status.word();
+        self.render_with_word(self.status.word(), options)
+    }
+
+    /// Like [`render`](Self::render), with `word` in place of that of the status.
+    pub(crate) fn render_with_word(&self, word: &str, options: &RenderOptions) -> String {
         let palette = &options.palette;
         let gap = padding(word, INDENT - 2) + "  ";
         let room = options.width.saturating_sub(word.len() + gap.len());

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use rowlock_model::fault::FaultKind;
+use rowlock_model::note::Placement;
 use rowlock_model::redact;
 use rowlock_model::schedule::{Event, Schedule};
+use rowlock_model::scope::duration_text;
 use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::{Exploration, Remainder, Verdict, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
@@ -123,8 +126,9 @@ pub struct CaseResult {
     pub reason: Option<String>,
     /// The comparison with a real server, if the case holds and the options ask for one.
     pub cross_check: Option<CrossCheck>,
-    /// Additional remarks on the verdict, one sentence each.
-    pub notes: Vec<String>,
+    /// Additional remarks on the verdict. A sentence that concerns several rows of the table of faults
+    /// occurs once for each.
+    pub notes: Vec<Remark>,
     /// The file that the counterexample was written to, if any.
     pub schedule_file: Option<String>,
     /// The files that the counterexamples of the plan-dependent warnings were written to, in order.
@@ -133,7 +137,37 @@ pub struct CaseResult {
     pub elapsed: Duration,
 }
 
+/// A note on a verdict, in the words for the user who reads it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remark {
+    /// The sentence, without a final period.
+    pub text: String,
+    /// Where the report shows it.
+    pub placement: Placement,
+}
+
+/// Creates a remark on the whole verdict.
+impl From<String> for Remark {
+    fn from(text: String) -> Remark {
+        Remark {
+            text,
+            placement: Placement::Verdict,
+        }
+    }
+}
+
 impl CaseResult {
+    /// Returns the distinct sentences of all notes, wherever a report shows them.
+    pub fn note_texts(&self) -> Vec<&str> {
+        let mut texts = Vec::new();
+        for note in &self.notes {
+            if !texts.contains(&&*note.text) {
+                texts.push(&*note.text);
+            }
+        }
+        texts
+    }
+
     /// Returns the actual verdict, and how many findings were accepted to reach it.
     pub fn verdict(&self) -> String {
         match self.accepted.len() {
@@ -186,6 +220,37 @@ impl CaseResult {
             Some(cross_check) => format!("{scope}; {cross_check}"),
             None => scope.to_string(),
         })
+    }
+
+    /// Returns a short form of the [scope](Self::scope), such as `PostgreSQL 18; 2 copies of worker; one
+    /// fault at a time; delays up to 1 h; more with -v`. Returns `None` unless the verdict rests on episodes
+    /// and has a table, which then says what was covered. The scope of any other pass defines its verdict,
+    /// and must be shown in full.
+    pub(crate) fn short_scope(&self) -> Option<String> {
+        let Exploration { scope, faults, .. } = self.exploration.as_ref()?;
+        if scope.live.is_none() || faults.rows.is_empty() {
+            return None;
+        }
+        let kinds = scope.bounds.faults();
+        let mut clauses = vec![scope.participants()];
+        clauses.push(match kinds[..] {
+            [] => "no faults".to_owned(),
+            _ => "one fault at a time".to_owned(),
+        });
+        let longest = duration_text(scope.bounds.max_delay_ms);
+        if kinds.contains(&FaultKind::Delay) {
+            clauses.push(format!("delays up to {longest}"));
+        } else if kinds.contains(&FaultKind::Outage) {
+            clauses.push(format!("outages up to {longest}"));
+        }
+        if !scope.trusted_services.is_empty() {
+            clauses.push(format!(
+                "{} not explored",
+                scope.trusted_services.join(", ")
+            ));
+        }
+        clauses.push("more with -v".to_owned());
+        Some(clauses.join("; "))
     }
 }
 
@@ -255,6 +320,18 @@ impl Columns {
         aside: &str,
         options: &RenderOptions,
     ) -> String {
+        self.line_with_word((status, status.word()), case, result, aside, options)
+    }
+
+    /// Like [`line`](Self::line), with another word for the status.
+    pub(crate) fn line_with_word(
+        self,
+        (status, word): (Status, &str),
+        case: &Case,
+        result: &str,
+        aside: &str,
+        options: &RenderOptions,
+    ) -> String {
         let name = case.name();
         let target = case.target();
         let aligned = self.name + 2 + self.target;
@@ -271,7 +348,7 @@ impl Columns {
             result,
             aside,
         }
-        .render(options)
+        .render_with_word(word, options)
     }
 }
 

@@ -67,7 +67,8 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
     let cost = format!("{}, {}", report.server, pluralize(rounds.into(), "run"));
     let result = format!("{}: {result}", report.schedule);
     let remarks = format!("the order cannot be forced: {}\n{method}", report.reason);
-    columns.line(status, &report.case, &result, &cost, options)
+    let word = status.replay_word(evidence == Evidence::Property);
+    columns.line_with_word((status, word), &report.case, &result, &cost, options)
         + &continuation(&remarks, Style::new(), options)
 }
 

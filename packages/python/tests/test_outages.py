@@ -79,7 +79,7 @@ def test_a_pass(tmp_path, fault, trait, note):
     assert "faults at only" not in report
     assert "it is unknown whether" not in report
     assert "saw no sleep" not in report
-    assert "your deployment restarts it" not in report
+    assert "your deployment must restart it" not in report
     assert report.count("note: outage_worker-") == bool(note), report
     assert (note or "") in report
     if fault == "shutdown":

@@ -135,9 +135,10 @@ impl HtmlReport {
             entry.scope = result.scope();
             entry.faults = exploration.map(|e| e.faults.clone()).unwrap_or_default();
             entry.counts = exploration.map(|e| e.counts.clone());
+            entry.notes.extend(result.reason.clone());
             entry
                 .notes
-                .extend(result.reason.iter().chain(&result.notes).cloned());
+                .extend(result.note_texts().into_iter().map(str::to_owned));
             entry.notes.extend(result.further_findings());
             entry.runs = runs::counterexamples(scenario, case, result);
         });

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::note::Note;
+use rowlock_reports::Remark;
 use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
 use rowlock_reports::fixes::Fixes;
 use rowlock_reports::policy::FailOn;
@@ -282,10 +283,13 @@ impl<'a> Checker<'a> {
                 result.as_expected = meets_expectation(expect, &exploration, result.fail_on);
                 let lost_jobs =
                     origin::note_on_lost_jobs(selected.case, &exploration, self.config.origin);
-                result.notes = Vec::from_iter(lost_jobs);
+                result.notes = Vec::from_iter(lost_jobs.map(Remark::from));
                 result
                     .notes
                     .extend(origin::render(&notes, self.config.origin));
+                let no_lines =
+                    origin::note_on_missing_lines(selected.case, &exploration, self.config);
+                result.notes.extend(no_lines.map(Remark::from));
                 if let Some(directory) = &self.config.write_schedules
                     && selected.has_schedules()
                     && let Err(failure) = save_all(
@@ -428,6 +432,7 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
 pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
     violations.extend(exploration.violations());
+    violations.extend(exploration.stopped_run());
     let rows = exploration.faults.rows.iter();
     violations.extend(rows.filter_map(|row| row.repetition.as_ref()?.example.as_deref()));
     if violations.is_empty() {

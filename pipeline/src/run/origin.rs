@@ -2,10 +2,11 @@
 
 use rowlock_scenarios::scenario::{Property, Test, When};
 
-use super::Case;
+use super::{Case, CheckOptions};
 use crate::input::CaseFilter;
 use crate::report::Diagnostic;
 use crate::{Exploration, Note, Setting};
+use rowlock_reports::Remark;
 
 /// Where the scenarios come from. Hints name the keys, flags or methods that the user can change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,7 +103,7 @@ fn node_phrase(setting: Setting) -> &'static str {
 
 /// Renders `notes` as sentences. Depending on `origin`, a note refers to a setting as a key of the
 /// scenario file, as a command-line option or in the language of a test.
-pub(crate) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
+pub(crate) fn render(notes: &[Note], origin: Origin) -> Vec<Remark> {
     let phrase = match origin {
         Origin::Files => Setting::file_phrase,
         Origin::CommandLine => flag_phrase,
@@ -110,7 +111,31 @@ pub(crate) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
         Origin::PythonTest => python_phrase,
         Origin::NodeTest => node_phrase,
     };
-    notes.iter().map(|note| note.render(phrase)).collect()
+    let remark = |note: &Note| Remark {
+        text: note.render(phrase),
+        placement: note.placement,
+    };
+    notes.iter().map(remark).collect()
+}
+
+/// Returns a note that says why the violation in `found` has no source lines and how to supply them, if
+/// that is so although Rowlock has looked for them.
+pub(super) fn note_on_missing_lines(
+    case: &Case,
+    found: &Exploration,
+    config: &CheckOptions,
+) -> Option<String> {
+    let violation = found.verdict.violation()?;
+    let has_looked = violation.trace.is_some() && config.explore.in_memory.is_none();
+    // The crate `rowlock` has its own advice, on debug information. The statements of a program on SQLite
+    // never leave its process, so their comments cannot be read.
+    let can_help =
+        case.has_programs() && !case.has_programs_on_sqlite() && config.origin != Origin::RustTest;
+    (has_looked && can_help && violation.stacks.is_empty()).then(|| {
+        "there are no source lines, because Rowlock could not read the call stacks of this program; to \
+         get them, add a comment such as /*file='app/jobs.rb:12'*/ to each SQL statement"
+            .to_owned()
+    })
 }
 
 /// Returns a warning if workers that never exit have passed their random episodes, but no property
@@ -273,7 +298,7 @@ mod tests {
             (Origin::PythonTest, "call `.budget(9)`"),
             (Origin::NodeTest, "set `budget: 9`"),
         ] {
-            assert_eq!(render(&hint, origin), [text]);
+            assert_eq!(render(&hint, origin), [text.to_owned().into()]);
         }
     }
 

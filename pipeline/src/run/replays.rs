@@ -165,10 +165,13 @@ impl Checker<'_> {
             }
         };
         if let Some(result) = &mut report.result {
-            result.notes.push(format!(
-                "the regression file {} was tried first: {text}",
-                path.display()
-            ));
+            result.notes.push(
+                format!(
+                    "the regression file {} was tried first: {text}",
+                    path.display()
+                )
+                .into(),
+            );
         }
         Some(report)
     }
@@ -235,7 +238,7 @@ impl Checker<'_> {
                     .as_mut()
                     .filter(|_| config.write_schedules.is_some())
                 {
-                    result.notes.push("no schedule file is written, because one order of programs cannot repeat this violation".to_owned());
+                    result.notes.push("no schedule file is written, because one order of programs cannot repeat this violation".to_owned().into());
                 }
                 return;
             }
@@ -258,7 +261,7 @@ impl Checker<'_> {
         }
         if let Some(result) = &mut report.result {
             result.schedule_file = path.ok();
-            result.notes.extend(notes);
+            result.notes.extend(notes.into_iter().map(Into::into));
         }
     }
 

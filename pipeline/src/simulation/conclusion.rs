@@ -120,7 +120,11 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
                 .steps()
                 .unwrap_or_default()
                 .saturating_mul(SUGGESTED_GROWTH);
-            let note = Note::hint(reason + "; to search further, ");
+            let mut note = Note::hint(reason + "; to search further, ");
+            // The table says which orders were searched, and the verdict rests on the episodes.
+            if found.scope.live.is_some() {
+                note = note.in_background();
+            }
             found
                 .notes
                 .push(note.setting_to(Setting::Budget, &larger.to_string(), ""));
@@ -180,6 +184,14 @@ fn stronger(case: &Case, mut search: Attempt, mut episodes: Attempt) -> Attempt 
         return search;
     }
     if let Some(found) = episodes.found_mut().filter(|_| have_passed) {
+        // The pass of a job queue nearly always rests on episodes, and its table says so.
+        let explanation = explanation.map(|note| {
+            if case.has_contract() {
+                note.in_background()
+            } else {
+                note
+            }
+        });
         found.notes.splice(0..0, explanation);
     }
     episodes

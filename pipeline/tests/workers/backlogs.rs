@@ -112,7 +112,7 @@ fn a_late_heartbeat_in_a_backlog_is_no_violation() {
     check
         .run()
         .assert_passes("none: once; delay: not checked")
-        .assert_says("after Rowlock had let timers fire late");
+        .assert_says_if_verbose("after Rowlock had let timers fire late");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn assert_batch_is_not_prolonged(size: u32, seconds: f64, sleeps: u32) {
     // The time is rounded, and includes the start of the workers.
     let least = (f64::from(size) * seconds).ceil() as u32;
     let took = |time| format!("the workers needed {time} s for {size} waiting jobs");
-    assert!((least..=least + 2).any(|time| report.says(&took(time))));
+    assert!((least..=least + 2).any(|time| report.says_if_verbose(&took(time))));
 }
 
 #[test]
@@ -219,9 +219,13 @@ fn a_batch_without_a_limit_is_tested_once_with_a_hundred_jobs() {
     let report = worker.check().faults("none").budget(20_000).run();
     report
         .assert_passes("none: once")
-        .assert_says("reads or changes more than 100 rows");
+        .assert_says("batches of jobs were tried at full size only without a fault")
+        .assert_says_if_verbose("reads or changes more than 100 rows");
     assert_eq!(
-        report.text().matches("one statement of a worker").count(),
+        report
+            .verbose_text()
+            .matches("one statement of a worker")
+            .count(),
         1
     );
 }
@@ -345,5 +349,5 @@ fn a_worker_that_claims_only_for_a_free_handler_passes() {
     POOL.check()
         .run()
         .assert_passes("none: once")
-        .assert_says("the rows of 8 jobs before they finish one");
+        .assert_says_if_verbose("the rows of 8 jobs before they finish one");
 }

@@ -22,6 +22,16 @@ const SEED: u64 = 1;
 /// The width of a report in columns, at which no row of its table is wrapped.
 const WIDTH: usize = 160;
 
+/// The width of the command's output if that is not a terminal.
+const DEFAULT_WIDTH: usize = 100;
+
+/// The lines that the command prints around the report of one case: its version, the title and the summary,
+/// and two empty lines.
+const SURROUNDING_LINES: usize = 5;
+
+/// The most lines that the command may print for a correct worker.
+const PASS_LINES_MAX: usize = 20;
+
 /// The result of a program, or of one of its steps. A program that fails exits with the status 1.
 pub(crate) type Outcome<T = ()> = Result<T, Error>;
 
@@ -219,11 +229,13 @@ impl Check {
         self.options.explore.in_memory = Some(InMemory::new(start));
         let spent_before = work::spent();
         let report = check(&scenario, &scenario.cases[0], &self.options);
-        let text = render(&report);
+        let text = render(&report, WIDTH, false);
         let steps = work::spent() - spent_before;
         println!("{text}{steps} steps");
         Report {
             status: report.status(),
+            lines: render(&report, DEFAULT_WIDTH, false).lines().count() + SURROUNDING_LINES,
+            verbose: (report.status() == Status::Pass).then(|| render(&report, WIDTH, true)),
             text,
             steps,
         }
@@ -266,15 +278,15 @@ events
     }
 }
 
-fn render(report: &CaseReport) -> String {
+fn render(report: &CaseReport, width: usize, verbose: bool) -> String {
     let options = RenderOptions {
-        width: WIDTH,
+        width,
         palette: Palette::plain(),
-        verbose: false,
+        verbose,
     };
     let mut text = detail::case(report, 0, Drawing::Counterexample, &options);
     for problem in &report.problems {
-        text += &problem.diagnostic.render(false, WIDTH);
+        text += &problem.diagnostic.render(false, width);
         text += "\n";
     }
     text
@@ -285,6 +297,10 @@ fn render(report: &CaseReport) -> String {
 pub(crate) struct Report {
     status: Status,
     text: String,
+    /// The number of lines that the command would print into a pipe.
+    lines: usize,
+    /// The report with `-v`, if the check has passed.
+    verbose: Option<String>,
     steps: u64,
 }
 
@@ -367,17 +383,56 @@ impl Report {
         self
     }
 
-    /// Asserts that the report does not contain `text`.
+    /// Asserts that the report of a pass contains `text` with `-v`, and only then.
+    #[track_caller]
+    pub(crate) fn assert_says_if_verbose(&self, text: &str) -> &Report {
+        assert!(
+            self.says_if_verbose(text),
+            "the verbose report lacks: {text}"
+        );
+        assert!(!self.says(text), "the short report has: {text}");
+        self
+    }
+
+    /// Asserts that the report does not contain `text`. That of a pass must not do so with `-v` either.
     #[track_caller]
     pub(crate) fn assert_omits(&self, text: &str) -> &Report {
-        assert!(!self.says(text), "the report has: {text}");
+        assert!(
+            !self.says(text) && !self.says_if_verbose(text),
+            "the report has: {text}"
+        );
+        self
+    }
+
+    /// Asserts that the command would print at most [`PASS_LINES_MAX`] lines.
+    #[track_caller]
+    pub(crate) fn assert_is_short(&self) -> &Report {
+        assert!(
+            self.lines <= PASS_LINES_MAX,
+            "the report has {} lines",
+            self.lines
+        );
         self
     }
 
     pub(crate) fn says(&self, text: &str) -> bool {
-        let words = Vec::from_iter(self.text.split_whitespace());
-        words.join(" ").contains(text)
+        contains_unwrapped(&self.text, text)
     }
+
+    pub(crate) fn says_if_verbose(&self, text: &str) -> bool {
+        contains_unwrapped(self.verbose_text(), text)
+    }
+
+    /// Returns the report of a pass with `-v`, or an empty string if the check has not passed.
+    pub(crate) fn verbose_text(&self) -> &str {
+        self.verbose.as_deref().unwrap_or_default()
+    }
+}
+
+/// Returns whether `report` contains `text`, which may be wrapped there.
+fn contains_unwrapped(report: &str, text: &str) -> bool {
+    let words = Vec::from_iter(report.split_whitespace());
+    words.join(" ").contains(text)
 }
 
 /// Returns the fault and the result in a line of a report, if that line is a row of its table.

@@ -15,6 +15,7 @@ mod producers;
 mod races;
 mod recovery;
 mod refusals;
+mod reports;
 mod shutdowns;
 mod sweeps;
 mod timers;

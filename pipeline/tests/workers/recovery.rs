@@ -64,7 +64,7 @@ fn assert_survives_outages(check: Check) -> Report {
 #[test]
 fn a_worker_that_reconnects_passes() {
     assert_survives_outages(queue().workers(reconnecting))
-        .assert_omits("your deployment restarts it")
+        .assert_omits("your deployment must restart it")
         .assert_omits("note: worker-");
 }
 
@@ -77,7 +77,7 @@ fn a_pass_says_that_it_relies_on_the_restart_of_a_worker() {
         }
     }
     assert_survives_outages(queue().workers(main))
-        .assert_says("your deployment restarts it")
+        .assert_says("your deployment must restart it")
         .assert_omits("note: worker-");
 }
 
@@ -89,7 +89,7 @@ fn a_worker_may_reconnect_without_sleeping() {
         }
     }
     assert_survives_outages(queue().workers(main))
-        .assert_omits("your deployment restarts it")
+        .assert_omits("your deployment must restart it")
         .assert_omits("note: worker-");
 }
 
@@ -105,7 +105,7 @@ fn a_standby_is_not_stalled() {
         }
     }
     assert_survives_outages(queue().workers(main))
-        .assert_omits("your deployment restarts it")
+        .assert_omits("your deployment must restart it")
         .assert_omits("note: worker-");
 }
 
@@ -319,7 +319,7 @@ fn a_note_names_a_worker_that_no_longer_listens() {
     let report = assert_survives_outages(listening_again(None));
     report
         .assert_says("no longer listens on `jobs`")
-        .assert_omits("your deployment restarts it");
+        .assert_omits("your deployment must restart it");
     assert_eq!(report.text().matches("note: worker-").count(), 1);
 }
 

@@ -66,7 +66,7 @@ fn assert_passes(check: Check, result: &str, note: Option<&str>) -> Report {
         .assert_says("at 3 of 3 points")
         .assert_omits("faults at only")
         .assert_omits("it is unknown whether")
-        .assert_omits("your deployment restarts it")
+        .assert_omits("your deployment must restart it")
         .assert_says(note.unwrap_or_default());
     let notes = report.text().matches("note: worker-").count();
     assert_eq!(notes, usize::from(note.is_some()));

@@ -34,7 +34,7 @@ fn a_lease_of_hours_is_not_a_lost_job() {
         .budget(4_000)
         .run()
         .assert_passes("none, delay: once; crash: twice")
-        .assert_says("no preemptions between table locks");
+        .assert_says_if_verbose("no preemptions between table locks");
 }
 
 /// Without delays, timers are punctual, and the polls of eight hours would take too many steps.
@@ -82,7 +82,7 @@ fn a_pass_says_which_deadlines_were_not_reached() {
     check()
         .run()
         .assert_passes(table)
-        .assert_says("deadlines more than 24 h after");
+        .assert_says_if_verbose("deadlines more than 24 h after");
     check()
         .max_delay("1s")
         .run()
@@ -297,7 +297,7 @@ fn a_repetition_that_needs_a_late_heartbeat_is_attributed_to_a_delay() {
         .budget(12_000)
         .run()
         .assert_passes("none: once; delay: twice")
-        .assert_says(LATE_REPETITION);
+        .assert_says_if_verbose(LATE_REPETITION);
 }
 
 /// Handles a job with a heartbeat for 200 s. The job's event comes first or last, as `reports_first` says.
@@ -335,7 +335,7 @@ fn a_late_heartbeat_after_the_event_of_a_job_is_no_violation() {
         .budget(12_000)
         .run()
         .assert_passes("none: once; delay: twice")
-        .assert_says(LATE_REPETITION);
+        .assert_says_if_verbose(LATE_REPETITION);
 }
 
 /// The search lets the timers of such programs fire on time, and the episodes must agree with it.

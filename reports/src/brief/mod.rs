@@ -15,6 +15,7 @@
 //! ```
 
 pub(crate) mod blame;
+pub(crate) mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
 

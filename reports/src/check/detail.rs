@@ -1,6 +1,7 @@
 //! One case as text: its status and verdict, its scope, notes and warnings, and its counterexample.
 
 use anstyle::Style;
+use rowlock_model::note::Placement;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::work::StageCost;
@@ -26,6 +27,10 @@ const FINDING_LINES: usize = 33;
 /// counterexample is printed before the fixes are searched for, so their actual length is not known
 /// yet.
 const FIXES_LINES: usize = 7;
+
+/// Introduces a verdict whose counterexample is not the one that was printed while the check continued. A
+/// later violation without a fault takes precedence over an earlier one that needs a fault.
+const ANOTHER_RUN: &str = "The check has also found the following violation, in another run.";
 
 /// Selects the schedules of a case that are drawn step by step. A pinned schedule (a fixed order of
 /// steps from the scenario file) is always drawn if its outcomes differ from the expected ones.
@@ -78,6 +83,9 @@ impl Draft {
             return format!("{head}{steps}{rest}");
         };
         match rest.strip_prefix(&earlier.rest) {
+            _ if earlier.run.is_some() && self.run.is_some() && earlier.run != self.run => {
+                format!("\n{ANOTHER_RUN}\n\n{head}{steps}{rest}")
+            }
             _ if earlier.run != self.run => format!("\n{head}{steps}{rest}"),
             Some(new) if earlier.head == *head => new.to_owned(),
             _ => format!("\n{head}{rest}"),
@@ -133,15 +141,23 @@ pub fn before_fixes(
     if let Some(violation) = report.violation().filter(|_| is_drawn) {
         head.push_str(&continuation(&violation.detail, Style::new(), options));
     }
-    let table = report
-        .exploration()
-        .map_or_else(Vec::new, |found| faults::lines(&found.faults));
+    let table = report.exploration().map_or_else(Vec::new, |found| {
+        let room = options.width.saturating_sub(INDENT);
+        faults::lines_with_caveats(&found.faults, report.notes(), room)
+    });
     for line in &table {
         head.push_str(&format!("\n{:INDENT$}{line}", ""));
     }
     head.push_str(&remarks(report, options));
     let Some(violation) = report.violation() else {
-        return Draft::without_steps(head + "\n");
+        let run = report.exploration().and_then(Exploration::stopped_run);
+        let run = run.filter(|_| is_drawn);
+        return Draft {
+            rest: run.map_or_else(String::new, |run| {
+                format!("\n{}\n", brief::stopped::render(run, options))
+            }),
+            ..Draft::without_steps(head + "\n")
+        };
     };
     if !is_drawn {
         let text = undrawn_counterexample(report, drawing, options) + "\n";
@@ -327,10 +343,14 @@ fn pinned_outcome(pinned: &ReplayReport) -> String {
 
 /// Returns the size of the search, such as `412 states, 1,377 statements`, and its duration if that
 /// is to be reported. If the search found a violation, its size is of little interest and is
-/// included only in verbose mode. Beside a table of faults, which has the details, the steps suffice.
+/// included only in verbose mode. Beside a table of faults, which has the details, the steps suffice,
+/// and a pass needs not even those.
 fn statistics(report: &CaseReport, verbose: bool) -> String {
     let mut parts = match report.exploration() {
         _ if !verbose && report.violation().is_some() => Vec::new(),
+        Some(found) if !verbose && !found.faults.rows.is_empty() && report.has_passed() => {
+            Vec::new()
+        }
         Some(found) if !verbose && !found.faults.rows.is_empty() && found.counts.steps > 0 => {
             vec![pluralize(found.counts.steps, "step")]
         }
@@ -390,7 +410,13 @@ fn stage_line(stage: &StageCost) -> String {
 /// Renders the scope, the notes, the query plans and the timings of the stages as continuation lines.
 fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     let palette = &options.palette;
-    let scope = report.scope().map(|scope| format!("scope: {scope}"));
+    let is_short = !options.verbose && report.has_passed();
+    let short_scope = report
+        .result()
+        .filter(|_| is_short)
+        .and_then(CaseResult::short_scope);
+    let scope = short_scope.or_else(|| report.scope());
+    let scope = scope.map(|scope| format!("scope: {scope}"));
     let mut lines = Vec::from_iter(scope.map(|scope| (scope, palette.dim)));
     // The headline then differs from the name by which options and files select the case.
     if let Some(levels) = report.case.other_levels(report.violation()) {
@@ -414,8 +440,15 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
             accepted.map(|violation| format!("accepted: {}", finding::sentence(violation)));
         lines.extend(accepted.map(|line| (line, palette.dim)));
     }
-    let notes = report.notes().iter();
-    lines.extend(notes.map(|note| (format!("note: {note}"), palette.warn)));
+    let table = report.exploration().map(|found| &found.faults);
+    for note in report.notes() {
+        let is_in_table = table.is_some_and(|table| faults::has_row_for(table, note));
+        let is_hidden = is_short && note.placement == Placement::Background;
+        let line = (format!("note: {}", note.text), palette.warn);
+        if !is_in_table && !is_hidden && !lines.contains(&line) {
+            lines.push(line);
+        }
+    }
     if let Some(violation) = report.violation() {
         let plans = plans::describe(&violation.schedule.plans).into_iter();
         lines.extend(plans.map(|line| (line, Style::new())));
@@ -511,6 +544,8 @@ pub(crate) fn paragraph(text: &str, style: Style, options: &RenderOptions) -> St
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::schedule::{Choice, Event};
+
     use super::*;
 
     fn draft(head: &str, rest: &str) -> Draft {
@@ -530,5 +565,19 @@ mod tests {
         assert_eq!(after(draft("FAIL", " confirmed")), " fix");
         assert_eq!(after(draft("found", "")), "\nFAIL confirmed fix");
         assert_eq!(after(Draft::default()), "\nFAIL steps confirmed fix");
+    }
+
+    #[test]
+    fn a_verdict_that_rests_on_another_run_says_so() {
+        let mut earlier = draft("found", "");
+        earlier.run.as_mut().unwrap().events.push(Event {
+            choice: Choice::Advance(1),
+            actor: "".into(),
+            step: None,
+            statement: None,
+            outcome: None,
+        });
+        let text = draft("FAIL", " fix").text_after(Some(&earlier));
+        assert_eq!(text, format!("\n{ANOTHER_RUN}\n\nFAIL steps fix"));
     }
 }

@@ -170,8 +170,9 @@ fn remarks(report: &CaseReport) -> Vec<Annotation> {
             .exploration()
             .and_then(|found| crate::faults::text(&found.faults));
         all.extend(table.map(|table| annotation("notice", detail::outcome(report), table)));
-        let note = |note: &String| annotation("notice", "note".to_owned(), note.clone());
-        all.extend(report.notes().iter().map(note));
+        let note = |text: &str| annotation("notice", "note".to_owned(), text.to_owned());
+        let notes = report.result().map(|result| result.note_texts());
+        all.extend(notes.into_iter().flatten().map(note));
     }
     all
 }

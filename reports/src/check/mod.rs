@@ -23,7 +23,7 @@ use crate::diagnose::Diagnostic;
 use crate::real::ConfirmationReport;
 use crate::replay::ReplayReport;
 use crate::status::Status;
-use crate::terminal::{Case, CaseResult};
+use crate::terminal::{Case, CaseResult, Remark};
 
 /// The results of one command.
 #[derive(Clone, Debug, Default)]
@@ -213,7 +213,13 @@ impl CaseReport {
         self.result()?.scope().filter(|_| found_nothing)
     }
 
-    fn notes(&self) -> &[String] {
+    fn notes(&self) -> &[Remark] {
         self.result().map_or(&[], |result| &result.notes)
+    }
+
+    /// Returns whether the search has ended without a finding, and without anything that rules out a pass.
+    fn has_passed(&self) -> bool {
+        let verdict = self.exploration().map(|found| &found.verdict);
+        verdict.is_some_and(|verdict| *verdict == Verdict::Holds || verdict.is_clean_sample())
     }
 }

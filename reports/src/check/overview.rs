@@ -185,7 +185,8 @@ fn compact_scope(scope: &Scope, database: Dialect) -> String {
 /// they are printed in full.
 fn hidden_remarks(cases: &[CaseReport]) -> Vec<String> {
     let hidden = || cases.iter().filter(|case| case.status().is_success());
-    let notes: BTreeSet<&String> = hidden().flat_map(CaseReport::notes).collect();
+    let notes = hidden().flat_map(CaseReport::notes);
+    let notes = BTreeSet::from_iter(notes.map(|note| &note.text));
     let warnings = hidden()
         .filter_map(CaseReport::exploration)
         .map(|e| e.plans.warnings.len() + usize::from(!e.plans.unexplored.is_empty()));

@@ -90,7 +90,7 @@ pub(super) async fn act(
         let step = next.and_then(|node| Some((node, recording.borrow().step(node)?)));
         let step = step.filter(|(_, step)| !recording.borrow_mut().leaves_out(step));
         let Some((node, step)) = step else {
-            return waiting::cut_off(host).await;
+            return waiting::cut_off_at(recording, host, next).await;
         };
         time += step.behavior.waking.micros();
         host.note_recorded_step(node);

@@ -268,6 +268,8 @@ pub(super) struct Recording {
     pub(super) has_later_wakeups: bool,
     /// The first reason why a run could not be continued, which makes the verdict `incomplete`.
     pub(super) cutoff: Option<Leftover>,
+    /// The node at which the run of `cutoff` has ended, if the program itself is the cause.
+    pub(super) stopped_at: Option<NodeId>,
     /// The reason why the program's command cannot be executed, if that is the cause of `cutoff`.
     pub(super) command_error: Option<String>,
     pub(super) denials: Denials,
@@ -329,6 +331,7 @@ impl Recording {
             has_killed_query: false,
             has_later_wakeups: false,
             cutoff: None,
+            stopped_at: None,
             command_error: None,
             denials: Denials::default(),
             supervision,
@@ -486,6 +489,10 @@ impl Recording {
             && self.has_virtual_time()
             && (input.is_timer() || time > time_before);
         self.has_killed_query |= is_timeout;
+        if !is_timeout && self.cutoff.is_none() && recorded.as_ref().is_err_and(Stop::is_due_to_run)
+        {
+            self.stopped_at = Some(id);
+        }
         let step = (!is_timeout).then(|| self.accept(node, &input, recorded));
         let step = step.flatten();
         let depends_on_time = self.has_virtual_time()

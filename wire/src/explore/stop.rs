@@ -117,6 +117,12 @@ impl Stop {
         }
     }
 
+    /// Returns whether the steps of the run can help to explain the stop. That is not so for a limit of the
+    /// whole check, or for a worker that merely keeps polling.
+    pub(super) fn is_due_to_run(&self) -> bool {
+        !matches!(self.kind(), LeftoverKind::Limit | LeftoverKind::Wakeups)
+    }
+
     /// Describes the rest of the run of the program `name`, which the search leaves out.
     pub(super) fn leftover(&self, name: &str, limits: &ProgramLimits) -> Leftover {
         const MUST_EXIT: &str =

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use rowlock_engine::protocol::ClientReply;
-use rowlock_explorer::runtime::{SimHost, SimSession, TimerKind, Wake};
+use rowlock_explorer::runtime::{STOPPED_STEP, SimHost, SimSession, TimerKind, Wake};
 use rowlock_model::Host;
 use rowlock_model::program::{TIME_GRID, TIMER_STEP, WAKE_STEP};
 
@@ -57,6 +57,19 @@ pub(super) fn follow(
 pub(super) async fn cut_off<T>(host: &SimHost) -> T {
     host.sleep(Duration::MAX).await;
     unreachable!("the clock never advances that far");
+}
+
+/// Like [`cut_off`], for a run that has reached `node`. If that is where the recording
+/// [has stopped](Recording::stopped_at), the report can show this run.
+pub(super) async fn cut_off_at<T>(
+    recording: &RefCell<Recording>,
+    host: &SimHost,
+    node: Option<NodeId>,
+) -> T {
+    if node.is_some() && node == recording.borrow().stopped_at {
+        host.name_step(STOPPED_STEP);
+    }
+    cut_off(host).await
 }
 
 /// The end of a sleep.
@@ -135,9 +148,9 @@ pub(super) async fn timer(
     }
     let mut is_awake = false;
     while let Some(first) = step.behavior.next_timer {
-        let woken = follow(recording, host, (node, Input::Timer), since);
-        let Some(woken) = woken.and_then(|woken| recording.borrow().step(woken)) else {
-            return cut_off(host).await;
+        let next = follow(recording, host, (node, Input::Timer), since);
+        let Some(woken) = next.and_then(|woken| recording.borrow().step(woken)) else {
+            return cut_off_at(recording, host, next).await;
         };
         if let Some(last) = woken.behavior.last_silent_timer.filter(|_| !is_awake) {
             silence.set(Some(Silence {

@@ -206,7 +206,7 @@ mod designs {
     #[test]
     fn row_lock() {
         let report = ROW_LOCK.check().run();
-        report.assert_passes(
+        report.assert_is_short().assert_passes(
             "none: once; delay: once so far; crash, drop, kill, outage: twice; \
              shutdown: once so far",
         );
@@ -214,13 +214,18 @@ mod designs {
 
     #[test]
     fn advisory() {
-        ADVISORY.check().run().assert_passes(WITH_LOCKS);
+        ADVISORY
+            .check()
+            .run()
+            .assert_is_short()
+            .assert_passes(WITH_LOCKS);
     }
 
     #[test]
     fn lease() {
         let report = LEASE.check().run();
         report
+            .assert_is_short()
             .assert_passes(WITH_LEASES)
             .assert_omits("faults at only");
     }
@@ -231,6 +236,7 @@ mod designs {
         THREADS
             .check()
             .run()
+            .assert_is_short()
             .assert_passes("none: once; delay, crash, drop, kill, outage, shutdown: twice")
             .assert_says("was still running 30 s after SIGTERM")
             .assert_says("the budget was too small for a fault at every point");
@@ -238,27 +244,46 @@ mod designs {
 
     #[test]
     fn notify() {
-        NOTIFY.check().run().assert_passes(WITH_LEASES);
+        NOTIFY
+            .check()
+            .run()
+            .assert_is_short()
+            .assert_passes(WITH_LEASES);
     }
 
     #[test]
     fn limits() {
-        LIMITS.check().run().assert_passes(WITH_LEASES);
+        LIMITS
+            .check()
+            .run()
+            .assert_is_short()
+            .assert_passes(WITH_LEASES);
     }
 
     #[test]
     fn cron() {
-        CRON.check().run().assert_passes(WITH_LEASES);
+        CRON.check()
+            .run()
+            .assert_is_short()
+            .assert_passes(WITH_LEASES);
     }
 
     #[test]
     fn unique() {
-        UNIQUE.check().run().assert_passes(WITH_LEASES);
+        UNIQUE
+            .check()
+            .run()
+            .assert_is_short()
+            .assert_passes(WITH_LEASES);
     }
 
     #[test]
     fn outbox() {
-        OUTBOX.check().run().assert_passes(WITH_LOCKS);
+        OUTBOX
+            .check()
+            .run()
+            .assert_is_short()
+            .assert_passes(WITH_LOCKS);
     }
 }
 

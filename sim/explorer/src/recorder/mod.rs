@@ -9,6 +9,7 @@ mod cycle;
 mod observed;
 mod reorder;
 pub(crate) mod stacks;
+mod stopped;
 mod tables;
 mod timeouts;
 mod windows;

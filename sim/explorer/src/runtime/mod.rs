@@ -24,6 +24,10 @@ pub(crate) use mailbox::{
 pub use mailbox::{RequestOrigin, TimerKind, Wake};
 pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};
 
+/// The name of the endless sleep of an external program whose run could not be continued. The first run
+/// that reaches such a step is shown with the verdict `incomplete`.
+pub const STOPPED_STEP: &str = "stopped";
+
 /// The event by which a worker in the live mode asks to be started again.
 pub(crate) const RESTART_EVENT: &str = "restart";
 

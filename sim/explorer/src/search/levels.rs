@@ -152,7 +152,14 @@ impl ActiveExploration {
                         IncompleteReason::At { cause, .. } => *cause,
                         cause => cause,
                     };
-                    *reason = cause.at(SearchStage::AfterDelays(level - 1));
+                    let stage = SearchStage::AfterDelays(level - 1);
+                    // The leftover must keep giving the same reason as the verdict.
+                    for leftover in &mut last.leftovers {
+                        if leftover.reason().as_ref() == Some(reason) {
+                            *leftover = leftover.clone().at(stage.clone());
+                        }
+                    }
+                    *reason = cause.at(stage);
                     break;
                 }
                 _ => break,

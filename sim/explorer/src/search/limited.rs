@@ -26,10 +26,12 @@ impl Explorer {
         let _limits = limits::enforce(&limits);
         let result = self.start().and_then(|started| match started {
             Ok(mut run) => run.describing_panics(|run| {
-                if let Some(exploration) = run.without_search() {
+                if let Some(mut exploration) = run.without_search() {
+                    run.add_stopped_run(&mut exploration);
                     return Ok(exploration.into());
                 }
                 let mut found = run.past_findings(&limits, goes_on, search)?;
+                run.add_stopped_run(found.as_mut());
                 run.add_traces(found.as_mut(), &unwanted);
                 let verdict = &found.as_mut().verdict;
                 if scope.has_programs

@@ -11,7 +11,7 @@ use super::learned::Fact;
 use super::object::ExplorerObject;
 use super::trie::{Action, NodeId, Pending, PollContext};
 use crate::error::ExploreError;
-use crate::runtime::{Completion, HostResponse, ProcessInput};
+use crate::runtime::{Completion, HostResponse, ProcessInput, STOPPED_STEP};
 
 /// The number of consecutive rounds without a request after which a step function is considered to
 /// be spinning.
@@ -339,6 +339,13 @@ impl GlobalState {
             .any(|p| sleeps(p).is_some());
         if none && self.state.timers.is_empty() {
             return;
+        }
+        let is_stop = |pending: &Pending| pending.label.as_deref() == Some(STOPPED_STEP);
+        if self.findings.stopped_path.is_none()
+            && self.config.actors[process].is_external
+            && self.node(process).pending.iter().any(is_stop)
+        {
+            self.findings.stopped_path = Some((process, self.state.path.clone()));
         }
         let now = self.db.now_micros();
         let mut timers = self.state.timers.clone();

@@ -105,6 +105,9 @@ pub(crate) struct Findings {
     pub(crate) has_unfinished_job: bool,
     /// The number of the last job that was handled again.
     pub(crate) repeated_job: Option<u32>,
+    /// The first process that has reached a [`STOPPED_STEP`](crate::runtime::STOPPED_STEP), with the
+    /// choices that have led there.
+    pub(crate) stopped_path: Option<(usize, Vec<rowlock_model::schedule::Choice>)>,
     /// For each monitor, whether it has returned `MonitorResult::Happened`, which means that the
     /// event that must occur in some run has occurred.
     pub(crate) occurred: Vec<bool>,
@@ -134,8 +137,9 @@ impl Findings {
             has_exhausted_pool,
             has_fault,
             has_unfinished_job,
-            // Only programs handle jobs, and their search has one thread.
+            // Only programs handle jobs or are stopped, and their search has one thread.
             repeated_job: _,
+            stopped_path: _,
             occurred,
             has_counted,
         } = self;

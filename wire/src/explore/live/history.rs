@@ -125,6 +125,8 @@ pub(super) struct Histories {
     pub(super) has_outage: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,
+    /// Whether the steps of a run [can explain](Stop::is_due_to_run) `cutoff`.
+    pub(super) has_stopped_run: bool,
     pub(super) denials: Denials,
     /// The fix that is being tried, if any.
     pub(super) rewriter: Option<Arc<dyn Rewriter>>,
@@ -178,6 +180,7 @@ impl Histories {
             has_outage: false,
             rewriter: None,
             cutoff: None,
+            has_stopped_run: false,
             denials: Denials::default(),
         }
     }
@@ -330,6 +333,7 @@ impl Histories {
 
     fn cut_off(&mut self, stop: &Stop) {
         let cutoff = stop.leftover(&self.client.name, &self.client.limits);
+        self.has_stopped_run |= self.cutoff.is_none() && stop.is_due_to_run();
         self.cutoff.get_or_insert(cutoff);
     }
 

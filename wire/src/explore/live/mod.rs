@@ -143,7 +143,7 @@ impl LiveProgram for Shared {
         let histories = self.0.borrow();
         let name = &histories.client.name;
         let denials = &histories.denials;
-        let loss = || Note::assumption(format!("`{name}` {UNNOTICED_LOSS}"));
+        let loss = || Note::assumption(format!("`{name}` {UNNOTICED_LOSS}")).in_background();
         let notes = [
             denials.note(name),
             denials.note_on_files(name),

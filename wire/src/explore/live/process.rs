@@ -234,6 +234,9 @@ async fn follow(
     let mut has_new_error = false;
     loop {
         let Some(id) = next else {
+            if histories.borrow().has_stopped_run {
+                host.name_step(rowlock_explorer::runtime::STOPPED_STEP);
+            }
             return cut_off(host).await;
         };
         let step = histories.borrow().step(id);

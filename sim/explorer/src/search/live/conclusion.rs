@@ -3,6 +3,7 @@
 
 use rowlock_engine::interrupt;
 use rowlock_model::Dialect;
+use rowlock_model::fault::FaultKind;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::LiveCounts;
 use rowlock_model::note::{Note, Setting};
@@ -183,10 +184,18 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
         )
     }));
     if tally.has_late_repetition {
-        notes.push(Note::assumption(
+        let note = Note::assumption(
             "a job was handled twice after Rowlock had let timers fire late, but not when that \
              run was repeated with timers on time, so the repetition was attributed to the delay",
-        ));
+        );
+        let mut rows = tally.faults.rows.iter();
+        let is_in_table =
+            rows.any(|row| row.fault == Some(FaultKind::Delay) && row.repetition.is_some());
+        notes.push(if is_in_table {
+            note.in_background()
+        } else {
+            note.under_row(None)
+        });
     }
     if run.gaps.jobs_in_doubt > 0 {
         notes.push(Note::assumption(
@@ -204,21 +213,21 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
     if run.series.is_sweep() && run.judge.roster().has_contract {
         notes.extend(tally.unsignaled_handler_note());
     }
-    if tally.relies_on_restart {
-        notes.push(Note::assumption(
-            "a worker exited after an error, such as a lost connection, and Rowlock started \
-             it again; the result assumes that your deployment restarts it too",
-        ));
-    }
+    let restart = Note::assumption("a worker exited, so your deployment must restart it");
+    let rows = tally.rows_with_restart.iter();
+    notes.extend(rows.map(|fault| restart.clone().under_row(*fault)));
     notes.extend(exploration.pool_note());
     notes.extend(exploration.difference_notes());
     // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.
     if tally.has_serialization_failure && exploration.global.db.dialect() == Dialect::Postgres {
-        notes.push(Note::assumption(
-            "a worker got a serialization failure (40001); at SERIALIZABLE, the query plans \
+        notes.push(
+            Note::assumption(
+                "a worker got a serialization failure (40001); at SERIALIZABLE, the query plans \
              for larger tables can make its other transactions fail too, which the episodes \
              did not try, so make sure that it retries the one that finishes a job",
-        ));
+            )
+            .under_row(None),
+        );
     }
     notes
 }

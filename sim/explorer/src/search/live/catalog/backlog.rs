@@ -20,7 +20,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use rowlock_model::note::Note;
+use rowlock_model::fault::FaultKind;
+use rowlock_model::note::{Note, Placement};
 
 use super::sweep::BATCH_JOBS;
 use super::{Catalog, RACE_GATHERING};
@@ -119,7 +120,7 @@ pub(crate) fn gap_note(backlog: Backlog, reason: &Unknown, age: i64, places: &Pl
              leave such jobs waiting, which is a bug unless they are meant to expire"
         }
     };
-    Note::coverage(format!("the result does not cover {subject}: {reason}"))
+    Note::coverage(format!("the result does not cover {subject}: {reason}")).under_row(None)
 }
 
 /// Returns what remains unknown after the workers have handled a batch in `micros` microseconds, and have
@@ -133,6 +134,7 @@ fn batch_note(rows: usize, micros: i64) -> Note {
          {test}; if a batch has a lease, check that the lease outlasts the whole batch and any \
          pause that you want to tolerate"
     ))
+    .in_background()
 }
 
 /// Like [`batch_note`], for workers that have this `capacity`.
@@ -142,6 +144,19 @@ fn capacity_note(capacity: usize, micros: i64) -> Note {
         "the workers change the rows of {size} jobs before they finish one; {test}; if a claimed job can wait \
          for a free handler, check that its lease covers that wait"
     ))
+    .in_background()
+}
+
+/// Returns the caveat that the short report shows in place of the notes on batches and on the capacity, if
+/// `notes` has any of those.
+pub(crate) fn batch_caveat(notes: &[Note]) -> Option<Note> {
+    let has_batch = notes
+        .iter()
+        .any(|note| note.placement == Placement::Background);
+    has_batch.then(|| {
+        Note::coverage("batches of jobs were tried at full size only without a fault; -v says more")
+            .under_row(Some(FaultKind::Delay))
+    })
 }
 
 /// Returns `size` as text, such as `more than 100`, and a clause that describes the test of that many

@@ -145,7 +145,7 @@ impl Doubts {
     /// Returns a worker that handles jobs again without having repeated its `LISTEN`, with the channel
     /// and the microseconds that it was given. A former leader that has become a standby handles no
     /// jobs, and need not listen.
-    pub(crate) fn polling_listener(&self) -> Option<(usize, &str, i64)> {
+    pub(crate) fn recovered_without_listening(&self) -> Option<(usize, &str, i64)> {
         let mut recovered = self
             .lost_listeners
             .iter()
@@ -180,10 +180,10 @@ mod tests {
         assert!(!doubts.awaits_listener());
         doubts.note_loss(0, &[4], 1);
         doubts.note_wait(7);
-        assert_eq!(doubts.polling_listener(), None);
+        assert_eq!(doubts.recovered_without_listening(), None);
         doubts.note_finished_job(0, 1);
-        assert_eq!(doubts.polling_listener(), Some((0, "jobs", 7)));
+        assert_eq!(doubts.recovered_without_listening(), Some((0, "jobs", 7)));
         doubts.note_statement(0, 6, "listen jobs", 2);
-        assert_eq!(doubts.polling_listener(), None);
+        assert_eq!(doubts.recovered_without_listening(), None);
     }
 }

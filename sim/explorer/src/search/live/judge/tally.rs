@@ -15,7 +15,7 @@ use super::places::{LeadIns, Places};
 use crate::search::live::history::{
     Claims, Ending, Entry, EventRole, Exit, InjectedFault, Reaction, Record, Summary,
 };
-use crate::search::live::plan::{Injection, Place};
+use crate::search::live::plan::{Injection, Place, Plan};
 use crate::search::live::roster::Roster;
 use crate::search::live::time::{GRACE_PERIOD, duration, millis};
 
@@ -35,9 +35,12 @@ pub(crate) struct Tally {
     pub(crate) invalid_sql: Option<(Arc<str>, DbError)>,
     /// Whether a worker has got a serialization failure.
     pub(crate) has_serialization_failure: bool,
-    /// Whether a worker has exited because of an error, and not because of a shutdown, and was
-    /// to be started again.
-    pub(crate) relies_on_restart: bool,
+    /// The rows of the table in which a worker has exited because of an error, and not because of a
+    /// shutdown, and was to be started again.
+    pub(crate) rows_with_restart: BTreeSet<Option<FaultKind>>,
+    /// The plan of the first episode that has repeated its job only after its delay was over. That shows
+    /// nothing about how long the delay must be.
+    pub(crate) unmeasured_delay: Option<Plan>,
     /// Whether a job was repeated after late timers, and not when they fired on time.
     pub(crate) has_late_repetition: bool,
     /// The names of the end conditions that were not satisfied at some time in an episode.
@@ -86,6 +89,7 @@ impl Tally {
                  sends no SIGTERM while a program only computes; let the handler sleep for a second \
                  wherever your real one takes time",
             )
+            .under_row(Some(FaultKind::Shutdown))
         })
     }
 
@@ -102,9 +106,16 @@ impl Tally {
         };
         // The job of an earlier episode may have been repeated because of an earlier pause. With a late
         // start, the time only shows when the other worker was started.
-        let is_measured = injected.fault.is_delay()
+        let is_due_to_delay = injected.fault.is_delay()
             && job > summary.episode.earlier_jobs
             && !summary.plan().has_late_start();
+        // Only a repetition during the delay shows that the rest of the delay was not needed.
+        let is_during = injected.until.is_none() && injected.micros(now) < injected.fault.length;
+        let is_measured = is_due_to_delay && is_during;
+        if is_due_to_delay && !is_during && !summary.own_faults().is_empty() {
+            self.unmeasured_delay
+                .get_or_insert_with(|| summary.plan().clone());
+        }
         let row = self.faults.row(Some(injected.fault.kind()));
         row.add_repetition(Repetition {
             pause_ms: is_measured.then(|| millis(injected.micros(now))),
@@ -148,8 +159,9 @@ impl Tally {
                 exit,
                 will_restart: true,
             } => {
-                self.relies_on_restart |=
-                    *exit == Exit::Failure && summary.last_kind() != Some(FaultKind::Shutdown);
+                if *exit == Exit::Failure && summary.last_kind() != Some(FaultKind::Shutdown) {
+                    self.rows_with_restart.insert(summary.last_kind());
+                }
                 self.evidence.restarted.insert(*worker);
             }
             Record::Reached { worker, place } => self.learn_place(*worker, *place, summary, roster),
@@ -267,9 +279,9 @@ impl Tally {
                 summary,
             );
         }
-        if let Some((worker, channel, waited)) = summary.doubts.polling_listener() {
+        if let Some((worker, channel, waited)) = summary.doubts.recovered_without_listening() {
             let text = format!(
-                "no longer listens on `{channel}`, even {} later, and finds jobs only by polling",
+                "no longer listens on `{channel}`, even {} later",
                 duration(waited)
             );
             self.add_note(RowNote::NotListening, roster.name(worker), &text, summary);

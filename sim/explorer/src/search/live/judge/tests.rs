@@ -659,7 +659,6 @@ fn a_worker_that_handles_jobs_without_listening_again_is_a_note() {
         idle: None,
         listener_wait: Some(30 * SECOND),
     });
-    let text =
-        "worker-1 no longer listens on `job`, even 30 s later, and finds jobs only by polling";
+    let text = "worker-1 no longer listens on `job`, even 30 s later";
     assert_eq!(polled.rows(), noted(Outage, RowNote::NotListening, text));
 }

@@ -4,7 +4,7 @@ use rowlock_model::work::{self, Allowance};
 
 use super::state::{Halt, SeriesRun};
 use crate::search::live::catalog::backlog::{
-    Backlog, BacklogFacts, gap_note, test_further_backlogs,
+    Backlog, BacklogFacts, batch_caveat, gap_note, test_further_backlogs,
 };
 use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::runner::Runner;
@@ -34,6 +34,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let mut run =
             |backlog| self.run_backlog(backlog, end.saturating_sub(work::spent()), settling);
         let notes = test_further_backlogs(&first, &mut run)?;
+        self.gaps.backlog_notes.extend(batch_caveat(&notes));
         self.gaps.backlog_notes.extend(notes);
         Ok(())
     }

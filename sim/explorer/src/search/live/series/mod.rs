@@ -3,10 +3,12 @@
 //! * `state` has what the other parts share.
 //! * `runs` begins runs, plays episodes, and makes the control runs that the judge asks for.
 //! * `sequence` lists the episodes of a series. `solos` and `backlogs` add those that depend on earlier results.
+//! * `delay` measures how long a delay must be to repeat a job.
 //! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
 //! * `profile` passes the places from the first series to the later ones.
 
 mod backlogs;
+mod delay;
 mod profile;
 mod runs;
 mod saved;

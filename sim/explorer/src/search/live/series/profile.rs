@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::fault::{FaultKind, FaultTable, RowNote};
 use rowlock_model::live::rough_duration_text;
-use rowlock_model::note::{Note, Setting};
+use rowlock_model::note::Note;
 
 use crate::search::live::catalog::job_path::JobPath;
 use crate::search::live::catalog::sweep::Sweep;
@@ -36,6 +36,8 @@ pub struct WorkerProfile {
     earlier_sweeps: RefCell<BTreeMap<FaultKind, Sweep>>,
     /// Whether the workers have been [held](crate::search::live::catalog::Catalog::hold) at each place of the path.
     pub(super) has_held_workers: Cell<bool>,
+    /// Whether a series has measured, or has tried to measure, the delay that repeats a job.
+    pub(super) has_measured_delay: Cell<bool>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
     idle_micros: Cell<Option<i64>>,
 }
@@ -119,16 +121,15 @@ impl WorkerProfile {
         let mut periods = SECONDS.into_iter();
         let reached = periods.find(|seconds| seconds * SECOND <= idle_micros);
         let reached = reached.unwrap_or_default();
-        let text = format!(
-            "deadlines more than {} after the last job, such as the end of a longer lease, may not \
-             have been reached",
+        let note = Note::coverage(format!(
+            "deadlines more than {} after the last job may not have been reached",
             rough_duration_text(reached.unsigned_abs() * 1_000)
-        );
+        ));
+        // No check waits much longer than a day, so that limit says nothing about these workers.
         Some(if reached == SECONDS[0] {
-            Note::coverage(text)
+            note.in_background()
         } else {
-            Note::coverage(text + "; a larger budget or a greater ")
-                .setting(Setting::MaxDelay, " lets more time pass")
+            note
         })
     }
 }

@@ -43,7 +43,8 @@ impl<R: Runner> SeriesRun<'_, R> {
             }
         }
         result?;
-        Ok(self.keep_repetition()?)
+        self.keep_repetition()?;
+        self.measure_delay()
     }
 
     /// Does the work of [`run_episodes`](Self::run_episodes).

@@ -166,6 +166,7 @@ impl Runner for Simulator<'_> {
 
     fn forget(&mut self) {
         self.restore();
+        self.exploration.global.findings.stopped_path = None;
         let tries = self.exploration.global.tries.iter_mut();
         for (trie, size) in tries.zip(&self.trie_sizes) {
             trie.truncate(*size);

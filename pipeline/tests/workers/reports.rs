@@ -1,0 +1,76 @@
+//! What the report of a pass or of a stop says: the measured delay, the caveats, and the stopped run.
+
+use rowlock_model::fault::FaultKind::Delay;
+use rowlock_scripted::Process;
+use rowlock_scripted::postgres::Connection;
+
+use crate::check::{Check, Outcome};
+use crate::poller::{Poller, finish, ids, lease, queue, run, sleep};
+
+/// Keeps a job locked during its handler, and rolls back if that has taken more than 15 seconds. No rival
+/// can take the job during a delay, so it is repeated only afterward.
+async fn rolls_back_when_slow(process: Process) -> Outcome {
+    const CLAIM: &str = "SELECT id FROM job ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
+    const IS_SLOW: &str = "SELECT 1 WHERE clock_timestamp() > now() + interval '15 seconds'";
+    let db = &mut Connection::open(&process).await?;
+    loop {
+        run(db, "BEGIN").await?;
+        let jobs = ids(db, CLAIM, &[]).await?;
+        for job in &jobs {
+            finish(&process, db, *job).await?;
+        }
+        let is_slow = !jobs.is_empty() && !ids(db, IS_SLOW, &[]).await?.is_empty();
+        run(db, if is_slow { "ROLLBACK" } else { "COMMIT" }).await?;
+        if jobs.is_empty() {
+            sleep(&process, 5.0).await;
+        }
+    }
+}
+
+#[test]
+fn a_delay_that_repeats_a_job_only_afterward_is_measured() {
+    let check = queue().workers(rolls_back_when_slow).sweep(Delay);
+    let report = check.run();
+    let figures = (15..=30).map(|seconds| format!("twice after a delay of {seconds} s"));
+    assert!(figures.into_iter().any(|text| report.says(&text)));
+}
+
+#[test]
+fn a_pass_shows_only_the_caveats_that_its_worker_has_triggered() {
+    let check = Poller::new(lease("30 seconds", 1)).check();
+    check
+        .faults("drop,kill")
+        .budget(8_000)
+        .run()
+        .assert_is_short()
+        .assert_passes("none: once; drop, kill: twice")
+        .assert_says("note on drop and kill: a worker exited, so your deployment must restart it")
+        .assert_says("2 copies of worker; one fault at a time; more with -v")
+        .assert_says_if_verbose("learned that a session had ended only when")
+        .assert_says_if_verbose("default plans only");
+}
+
+#[test]
+fn an_endless_retry_shows_its_run() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        while ids(db, "DELETE FROM job RETURNING id", &[])
+            .await?
+            .is_empty()
+        {}
+        Ok(())
+    }
+    let setup = "CREATE TABLE job (id int); INSERT INTO job VALUES (1)";
+    let check = Check::new(setup, "").without("enqueue").without("handled");
+    check
+        .workers(main)
+        .with("guarantees", vec!["no race"])
+        .faults("none")
+        .budget(2_000)
+        .run()
+        .assert_inconclusive("repeated the same requests")
+        .assert_says("Rowlock stopped following worker-2 after these steps")
+        .assert_says("worker-1 DELETE FROM job RETURNING id → 1 row (1)")
+        .assert_says("worker-2 DELETE FROM job RETURNING id → 0 rows")
+        .assert_says("earlier and repeated steps are left out");
+}
