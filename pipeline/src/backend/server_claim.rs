@@ -12,7 +12,6 @@ use rowlock_scenarios::scenario::When;
 
 use crate::run::Case;
 use crate::simulation::conclusion::SUGGESTED_GROWTH;
-use crate::simulation::meter;
 use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
 
 /// Returns why a kind of fault cannot be injected into programs on a real database, if it cannot.
@@ -54,12 +53,10 @@ pub(crate) fn faults_that_prevent_a_pass(case: &Case) -> Vec<FaultKind> {
     kinds
 }
 
-/// Returns the budget of the search on a server for a check that cannot pass. The check has `budget`, of
-/// which the simulator has taken `used_steps`.
-pub(crate) fn short_budget(budget: Budget, used_steps: u64) -> Budget {
-    let left = meter::with_overdraft(budget).saturating_sub(used_steps);
-    let allowed = budget.steps().map_or(left, |steps| steps.min(left));
-    Budget::Steps(allowed.min(SHORT_SEARCH_STEPS))
+/// Returns the budget of the search on a server for a check that cannot pass. It does not depend on what the
+/// simulator has left of the check's `budget`, because the core points may have used several times that.
+pub(crate) fn short_budget(budget: Budget) -> Budget {
+    Budget::Steps(budget.steps().unwrap_or(u64::MAX).min(SHORT_SEARCH_STEPS))
 }
 
 /// A run that has left a job unfinished after at least one fault.
@@ -355,13 +352,12 @@ mod tests {
 
     #[test]
     fn a_short_search_stays_within_the_budget_of_the_check() {
-        for (budget, used, steps) in [
-            (Budget::Steps(30_000), 5_000, 2_000),
-            (Budget::Unlimited, 5_000, 2_000),
-            (Budget::Steps(1_000), 0, 1_000),
-            (Budget::Steps(4_000), 4_500, 500),
+        for (budget, steps) in [
+            (Budget::Steps(30_000), 2_000),
+            (Budget::Unlimited, 2_000),
+            (Budget::Steps(1_000), 1_000),
         ] {
-            assert_eq!(short_budget(budget, used), Budget::Steps(steps));
+            assert_eq!(short_budget(budget), Budget::Steps(steps));
         }
     }
 

@@ -153,7 +153,7 @@ impl Checker<'_> {
         let lacking = faults_that_prevent_a_pass(&case);
         // A replay runs only its saved order, and is not meant to pass.
         let cannot_pass = !lacking.is_empty() && explore.saved_order.is_none();
-        let short_budget = cannot_pass.then(|| short_budget(explore.budget(&case), used_steps));
+        let short_budget = cannot_pass.then(|| short_budget(explore.budget(&case)));
         let consequence = if cannot_pass {
             let faults = fault_table::any_of(&lacking);
             format!(", where this check cannot pass, because a real server cannot inject {faults}")
