@@ -5,7 +5,7 @@ mod worker;
 
 use crate::check::Check;
 
-const SCHEMA: &str = include_str!("schema.sql");
+const SCHEMA: &str = include_str!("../../../../benches/workers/family/schema.sql");
 
 /// The table of a queue with leases. Each of the five faults can come between the handler and its
 /// acknowledgment, whereas a worker that shuts down finishes its job first.
