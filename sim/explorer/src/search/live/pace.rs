@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_model::ErrorClass;
 use rowlock_model::fault::FaultKind;
 
 use super::history::{
@@ -169,15 +170,18 @@ struct EpisodePace {
 impl EpisodePace {
     fn follow_holders(&mut self, entry: &Entry) {
         let has_changed_job = self.job_rows.observe(entry);
-        match entry.record {
+        match &entry.record {
             Record::Changed {
                 writer: Writer::Worker(worker),
                 ..
-            } if has_changed_job => drop(self.holders.insert(worker)),
+            } if has_changed_job => drop(self.holders.insert(*worker)),
+            // Another error, such as a serialization failure, may be that of a thread which has no job.
+            Record::Error { worker, error, .. } if error.class == ErrorClass::ConnectionLost => {
+                self.holders.remove(worker);
+            }
             Record::FaultBegan { worker, .. }
             | Record::Disconnected { worker, .. }
-            | Record::Error { worker, .. }
-            | Record::Exited { worker, .. } => drop(self.holders.remove(&worker)),
+            | Record::Exited { worker, .. } => drop(self.holders.remove(worker)),
             Record::Unmet(None) => self.holders.clear(),
             _ => {}
         }
