@@ -257,7 +257,7 @@ pub(crate) struct CheckOptions {
     #[serde(skip)]
     pub(crate) jobs: Option<u16>,
     /// Number of threads for the search of one large case. With more than one, the statistics of a
-    /// search that passes can vary [default: the cores that no other case is using]
+    /// search that passes can vary. The faults of workers use up to two [default: the cores that no other case is using]
     #[arg(long, value_name = "N", env = "ROWLOCK_THREADS", value_parser = clap::value_parser!(u16).range(1..=1024), help_heading = "Search")]
     #[serde(skip)]
     pub(crate) threads: Option<u16>,

@@ -102,6 +102,18 @@ impl Threads {
         Core(self.busy.clone())
     }
 
+    /// Runs `work` on a new thread, if more than one thread is allowed and a core is free.
+    #[doc(hidden)]
+    pub fn spawn(&self, work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>> {
+        let core = self.free_core().filter(|_| self.count > 1)?;
+        let builder = thread::Builder::new().stack_size(STACK_BYTES);
+        let spawned = builder.spawn(move || {
+            work();
+            drop(core);
+        });
+        spawned.ok()
+    }
+
     fn free_core(&self) -> Option<Core> {
         if let Some(busy) = &self.busy {
             let take = |busy: usize| (busy < self.count).then_some(busy + 1);

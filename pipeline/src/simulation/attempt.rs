@@ -161,7 +161,7 @@ pub(crate) fn attempt(
 }
 
 /// Runs a search of `scenario`, and turns a panic into an internal error.
-fn catch_panic(scenario: &Scenario, search: impl FnOnce() -> Attempt) -> Attempt {
+pub(super) fn catch_panic(scenario: &Scenario, search: impl FnOnce() -> Attempt) -> Attempt {
     let attempt = panics::catch(search);
     attempt.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into())
 }

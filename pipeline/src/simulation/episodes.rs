@@ -6,18 +6,24 @@
 //! The table of a job queue is filled breadth first, because a large worker has more points than any budget
 //! reaches. Each kind of fault first strikes at the *core points*, which are the claim, the handler and the
 //! acknowledgment of a job. The series without a fault comes next, and the other points share what is left.
+//!
+//! The sweep runs in *passes*, each with one series for each unfinished kind. The shares of a pass are fixed when
+//! it begins, so its series do not depend on each other, and a [second thread](super::second_thread) can run some.
+
+use std::cell::OnceCell;
 
 use rowlock_engine::interrupt;
-use rowlock_explorer::{Extent, OnProgress, Remainder, Series};
-use rowlock_model::fault::{FaultKind, FaultRow, RowNote};
-use rowlock_model::work::{Allowance, Budget, StageCost};
-use rowlock_scenarios::Case;
+use rowlock_explorer::{Extent, OnProgress, Remainder, Series, WorkerProfile};
+use rowlock_model::fault::{FaultKind, RowNote};
+use rowlock_model::work::{self, Budget, StageCost};
+use rowlock_scenarios::{Case, Scenario};
 
 use super::ExploreOptions;
 use super::attempt::Attempt;
 use super::listener::{Listener, Stage};
-use super::live::{self, Runner};
+use super::live::{self, Finished, Runner, Task, TaskLimits};
 use super::meter::Meter;
+use super::second_thread::SecondThread;
 use crate::{Note, Setting};
 
 /// The number of episodes that a series has besides those with its faults. They are the first job after the
@@ -39,6 +45,12 @@ fn purpose(kinds: &[FaultKind], number: u32) -> (Option<FaultKind>, Extent) {
     (turn.map(|turn| kinds[turn]), extent)
 }
 
+/// Returns whether a series has episodes that a row of the table cannot do without.
+fn is_essential(series: Series) -> bool {
+    series.extent != Extent::Random
+        && (series.fault.is_none() || series.extent == Extent::CorePoints)
+}
+
 /// Returns whether a sweep of which `remainder` is left should get another series, with this `extent` and a
 /// share of `steps`. Its first series always runs, and so does any for its core points.
 fn is_worthwhile(remainder: Option<Remainder>, extent: Extent, steps: u64) -> bool {
@@ -48,32 +60,20 @@ fn is_worthwhile(remainder: Option<Remainder>, extent: Extent, steps: u64) -> bo
     })
 }
 
-/// Returns the part of `steps` that the sweep of the first of `kinds` gets. An outage counts three
-/// times, because the workers retry throughout it, and many exit. A delay and a shutdown count
-/// twice, because they have several episodes per point, each with a long pause or a new start of a worker.
-fn first_share(kinds: &[FaultKind], steps: u64) -> u64 {
+/// Returns the part of `steps` that the sweep of `kind` gets, if those of all `kinds` share them. A delay and an
+/// outage get half as much again as the others, because nearly all of their episodes last for an hour.
+fn share(kind: FaultKind, kinds: &[FaultKind], steps: u64) -> u64 {
     let weight = |kind: &FaultKind| match kind {
-        FaultKind::Outage => 3,
-        FaultKind::Delay | FaultKind::Shutdown => 2,
-        FaultKind::Crash | FaultKind::Drop | FaultKind::Kill => 1,
+        FaultKind::Delay | FaultKind::Outage => 3,
+        FaultKind::Crash | FaultKind::Drop | FaultKind::Kill | FaultKind::Shutdown => 2,
     };
-    steps / kinds.iter().map(weight).sum::<u64>() * weight(&kinds[0])
+    steps / kinds.iter().map(weight).sum::<u64>() * weight(&kind)
 }
 
-/// A series that has run.
-struct Finished {
-    attempt: Attempt,
-    series: Series,
-    /// The number of steps that it has used.
-    used: u64,
-}
-
-impl Finished {
-    /// Returns the row of the table in which the series has found a violation.
-    fn violated_row(&self) -> Option<&FaultRow> {
-        let rows = &self.attempt.found()?.faults.rows;
-        rows.iter().find(|row| row.violated.is_some())
-    }
+/// Returns the number of steps after which one episode of a table is given up, if the core points may use `steps`.
+/// Even a small budget leaves an episode enough for a wait of a day.
+fn episode_limit(steps: u64) -> u64 {
+    (steps / FaultKind::ALL.len() as u64).max(Budget::DEFAULT_STEPS / 4)
 }
 
 /// The episodes of one check.
@@ -82,23 +82,29 @@ pub(super) struct Episodes<'a> {
     options: ExploreOptions,
     listener: &'a dyn Listener,
     runner: Result<Runner<'a>, Box<Attempt>>,
-    /// The series in the order in which they have run.
+    /// The thread that helps with the sweep, or `None` if it has turned out that there can be none.
+    second_thread: OnceCell<Option<SecondThread>>,
+    profile: WorkerProfile,
+    /// The series in the order in which they count.
     finished: Vec<Finished>,
 }
 
 impl<'a> Episodes<'a> {
-    /// Prepares the episodes of `case`. `runner` is an error if none can run.
+    /// Runs the setup of `case`. If that fails, no episode runs, and the [result](Self::result) says why.
     pub(super) fn new(
+        scenario: &'a Scenario,
         case: &'a Case,
+        is_imported: bool,
         options: &ExploreOptions,
         listener: &'a dyn Listener,
-        runner: Result<Runner<'a>, Box<Attempt>>,
     ) -> Episodes<'a> {
         Episodes {
             case,
             options: options.clone(),
             listener,
-            runner,
+            runner: Runner::load(scenario, case, is_imported, options),
+            second_thread: OnceCell::new(),
+            profile: WorkerProfile::default(),
             finished: Vec::new(),
         }
     }
@@ -130,75 +136,106 @@ impl<'a> Episodes<'a> {
         })
     }
 
-    /// Runs the series with this number and extent. It may begin episodes for the first of `steps`, and at core
-    /// points for the second.
-    fn run(
-        &mut self,
-        (number, extent): (u32, Extent),
-        (steps, core_steps): (u64, u64),
-        meter: &Meter,
-        on_progress: &mut OnProgress<'_>,
-    ) {
-        let Ok(runner) = &self.runner else {
-            return;
-        };
-        let kinds = self.case.bounds.faults();
-        let (fault, _) = purpose(&kinds, number);
-        if let Some(last) = self.finished.last() {
-            self.listener.interim(&last.attempt);
-        }
-        let series = Series {
+    /// Returns the series with this number and extent, which may begin episodes for `steps` steps.
+    fn series(&self, number: u32, extent: Extent, steps: u64, meter: &Meter) -> Series {
+        let has_table = live::has_core_points(self.case);
+        Series {
             seed: self.options.seed(self.case),
             number,
-            fault,
+            fault: purpose(&self.case.bounds.faults(), number).0,
             extent,
             steps: steps.max(1),
-            core_steps,
+            core_steps: 0,
+            episode_steps: has_table.then(|| episode_limit(meter.core_limit())),
             budget_left: meter.left_with_overdraft(),
+            grace_steps: u64::from(has_table) * meter.overdraft(),
+        }
+    }
+
+    /// Returns the limits that `series` has if it is the next to run.
+    fn limits(&self, series: Series, meter: &Meter) -> TaskLimits {
+        let Series { fault, extent, .. } = series;
+        let is_last =
+            extent != Extent::Random && fault.as_ref() == self.case.bounds.faults().last();
+        TaskLimits {
+            all: if is_essential(series) {
+                (meter.core_limit() + meter.overdraft()).saturating_sub(meter.used())
+            } else {
+                meter.left_with_overdraft()
+            },
             // Only the first violation is shown, unless a later one needs no fault.
-            shrinking_steps: if (self.are_decisive() && fault.is_some())
-                || self.options.trial.is_some()
-            {
+            shrinking: if (self.are_decisive() && fault.is_some()) || self.options.trial.is_some() {
                 0
-            } else if extent != Extent::Random && fault.as_ref() == kinds.last() {
-                // No other kind of fault is waiting for the steps.
+            } else if is_last && extent != Extent::CorePoints {
+                // No other series is waiting for the steps.
                 Budget::DEFAULT_STEPS
             } else {
                 Budget::DEFAULT_STEPS / 4
             },
+        }
+    }
+
+    fn task(&self, series: Series, meter: &Meter) -> Task {
+        Task {
+            series,
+            limits: self.limits(series, meter),
+            profile: self.profile.clone(),
+        }
+    }
+
+    /// Runs `series`, or takes its result from the second thread.
+    fn run(&mut self, series: Series, meter: &Meter, on_progress: &mut OnProgress<'_>) {
+        let Ok(runner) = &self.runner else {
+            return;
         };
-        let has_core_points =
-            extent != Extent::Random && (fault.is_none() || extent == Extent::CorePoints);
-        let steps_max = if has_core_points {
-            (meter.core_limit() + meter.overdraft()).saturating_sub(meter.used())
-        } else {
-            meter.left_with_overdraft()
-        };
-        let mut stage = Stage::series(series, steps_max, meter);
-        if has_core_points {
+        let limits = self.limits(series, meter);
+        let mut stage = Stage::series(series, limits.all + series.grace_steps, meter);
+        if is_essential(series) {
             stage = stage.expecting(self.core_estimate(), meter);
         }
         self.listener.stage(stage.clone());
-        let before = meter.used();
-        let allowance = Allowance::part(steps_max);
-        let on_shrinking = |steps| self.listener.stage(stage.shrinking(steps));
-        let attempt = runner.run_series(series, false, on_progress, &on_shrinking);
-        drop(allowance);
-        let used = meter.used() - before;
-        let counts = attempt.found().map(|found| &found.counts);
+        let second_thread = self.second_thread.get_mut().and_then(Option::as_mut);
+        let ahead = second_thread.and_then(|it| it.take(series.number, limits, self.listener));
+        let mut finished = match ahead {
+            Some(finished) => {
+                work::charge(finished.used);
+                finished
+            }
+            None => runner.run(self.task(series, meter), on_progress, &|used| {
+                let steps = limits.shrinking_after(used);
+                if steps > 0 {
+                    self.listener.stage(Stage::shrinking(&meter.gauge, steps));
+                }
+                steps
+            }),
+        };
+        let counts = finished.attempt.found().map(|found| &found.counts);
         meter.add_stage(StageCost {
             activity: stage.activity,
-            steps: used,
+            steps: finished.used,
             rounds: counts
                 .and_then(|it| it.live.as_ref())
                 .map_or(0, |live| live.rounds),
             starts: counts.map_or(0, |counts| counts.program_runs),
         });
-        self.finished.push(Finished {
-            attempt,
-            series,
-            used,
-        });
+        let profile = std::mem::take(&mut finished.profile);
+        self.profile.adopt(series.fault, profile);
+        self.listener.interim(&finished.attempt);
+        self.finished.push(finished);
+        if let Some(Some(thread)) = self.second_thread.get().filter(|_| self.are_decisive()) {
+            thread.omit_shrinking();
+        }
+    }
+
+    /// Lets the second thread work on these series, beginning with the last. It is started if necessary.
+    fn offer(&self, all: &[Series], meter: &Meter) {
+        let (Ok(runner), [_, ..]) = (&self.runner, all) else {
+            return;
+        };
+        let start = || SecondThread::start(runner, self.case, &self.options);
+        if let Some(thread) = self.second_thread.get_or_init(start) {
+            thread.offer(all.iter().map(|series| self.task(*series, meter)));
+        }
     }
 
     /// Estimates the steps that the rows without their core points need, from the costs of the others.
@@ -214,71 +251,96 @@ impl<'a> Episodes<'a> {
     pub(super) fn run_alone(&mut self, number: u32, steps: u64, on_progress: &mut OnProgress<'_>) {
         let meter = Meter::start(Budget::Unlimited);
         if number > 1 && self.case.live.enqueue.is_some() {
-            self.run((1, Extent::Profile), (0, 0), &meter, on_progress);
+            let profile = self.series(1, Extent::Profile, 0, &meter);
+            self.run(profile, &meter, on_progress);
             self.finished.clear();
         }
         let (_, extent) = purpose(&self.case.bounds.faults(), number);
-        self.run((number, extent), (steps, 0), &meter, on_progress);
+        let series = self.series(number, extent, steps, &meter);
+        self.run(series, &meter, on_progress);
     }
 
     /// Runs the series without a fault, and the sweep of each kind of fault.
     pub(super) fn sweep(&mut self, meter: &Meter, on_progress: &mut OnProgress<'_>) {
-        let faultless = (1, Extent::AllPoints);
         if !live::has_property(self.case, &self.options) {
             // Only an unhandled error can be found, and the verdict is `vacuous` otherwise.
-            return self.run(faultless, (0, 0), meter, on_progress);
+            let faultless = self.series(1, Extent::AllPoints, 0, meter);
+            return self.run(faultless, meter, on_progress);
         }
-        let faultless_steps = meter.left().min(Budget::DEFAULT_STEPS) / 10;
+        let steps = meter.left().min(Budget::DEFAULT_STEPS) / 10;
+        let faultless = self.series(1, Extent::AllPoints, steps, meter);
         if live::has_core_points(self.case) {
-            self.run((1, Extent::Profile), (0, 0), meter, on_progress);
+            let profile = self.series(1, Extent::Profile, 0, meter);
+            self.run(profile, meter, on_progress);
             if self.are_decisive() {
                 return;
             }
-            while self.share_out(Extent::CorePoints, meter, on_progress) {}
+            let mut later = Some(faultless);
+            while self.run_pass(Extent::CorePoints, later.take(), meter, on_progress) {}
         }
         // A violation without a fault matters more than anything that the core points have shown.
         if !self.is_violated(None) && !interrupt::is_pending() {
-            self.run(faultless, (faultless_steps, 0), meter, on_progress);
+            self.run(faultless, meter, on_progress);
         }
-        while self.share_out(Extent::AllPoints, meter, on_progress) {}
+        while self.run_pass(Extent::AllPoints, None, meter, on_progress) {}
+        self.second_thread.take();
     }
 
-    /// Divides the steps that are left among the sweeps that have not reached `extent`, and runs a series for
-    /// each. Returns whether a sweep has made progress. One whose share was too small can then go on with the
-    /// steps that the others have left.
-    fn share_out(
+    /// Divides the steps that are left among the sweeps that have not reached `extent`, and returns a series for
+    /// each that can do something with its share.
+    fn share_out(&self, extent: Extent, meter: &Meter) -> Vec<Series> {
+        let (steps, core_steps) = match extent {
+            // The series without a fault has yet to run.
+            Extent::CorePoints => (
+                meter.left() - meter.left() / 4,
+                meter.left_for_core_points(),
+            ),
+            _ => (meter.left(), 0),
+        };
+        let is_worth = |kind, steps| is_worthwhile(self.profile.remainder(kind), extent, steps);
+        let all = self.case.bounds.faults();
+        let mut kinds = all.clone();
+        kinds.retain(|kind| !self.is_violated(Some(*kind)) && is_worth(*kind, u64::MAX));
+        // The share of a sweep that cannot use it goes to the others.
+        while let Some(at) = kinds
+            .iter()
+            .rposition(|kind| !is_worth(*kind, share(*kind, &kinds, steps.max(core_steps))))
+        {
+            kinds.remove(at);
+        }
+        let numbered = (2..).zip(all).filter(|(_, kind)| kinds.contains(kind));
+        Vec::from_iter(numbered.map(|(number, kind)| Series {
+            core_steps: share(kind, &kinds, core_steps),
+            ..self.series(number, extent, share(kind, &kinds, steps), meter)
+        }))
+    }
+
+    /// Runs one pass of the sweeps that have not reached `extent`. The second thread may also run the series
+    /// `later`, whose turn comes after the pass. Returns whether a sweep has made progress. One whose share was
+    /// too small can then continue with the steps that the others have left.
+    fn run_pass(
         &mut self,
         extent: Extent,
+        later: Option<Series>,
         meter: &Meter,
         on_progress: &mut OnProgress<'_>,
     ) -> bool {
-        let numbered = (2..).zip(self.case.bounds.faults());
-        let is_unfinished = |(_, kind): &(u32, FaultKind)| {
-            !self.is_violated(Some(*kind)) && is_worthwhile(self.remainder(*kind), extent, u64::MAX)
-        };
-        let (numbers, kinds): (Vec<u32>, Vec<FaultKind>) = numbered.filter(is_unfinished).unzip();
         let mut has_advanced = false;
-        for (at, number) in numbers.into_iter().enumerate() {
-            let shares = match extent {
-                // The series without a fault has yet to run.
-                Extent::CorePoints => (
-                    meter.left() - meter.left() / 4,
-                    meter.left_for_core_points(),
-                ),
-                _ => (meter.left(), 0),
-            };
-            let shares = (
-                first_share(&kinds[at..], shares.0),
-                first_share(&kinds[at..], shares.1),
-            );
-            let before = self.remainder(kinds[at]);
-            if (shares.1 == 0 && meter.left_with_overdraft() == 0) || !self.may_continue() {
+        let pass = self.share_out(extent, meter);
+        for (at, series) in pass.iter().enumerate() {
+            if self.limits(*series, meter).all == 0 || !self.may_continue() {
                 return false;
             }
-            if is_worthwhile(before, extent, shares.0.max(shares.1)) {
-                self.run((number, extent), shares, meter, on_progress);
-                has_advanced |= self.remainder(kinds[at]) != before;
+            if at == 0 {
+                self.offer(
+                    &Vec::from_iter(pass[1..].iter().copied().chain(later)),
+                    meter,
+                );
             }
+            let remainder = |it: &Self| series.fault.and_then(|kind| it.profile.remainder(kind));
+            let before = remainder(self);
+            self.run(*series, meter, on_progress);
+            has_advanced |= remainder(self) != before;
         }
         has_advanced
     }
@@ -287,10 +349,6 @@ impl<'a> Episodes<'a> {
     fn is_violated(&self, fault: Option<FaultKind>) -> bool {
         let mut rows = self.finished.iter().filter_map(Finished::violated_row);
         rows.any(|row| row.fault == fault)
-    }
-
-    fn remainder(&self, kind: FaultKind) -> Option<Remainder> {
-        self.runner.as_ref().ok()?.profile.remainder(kind)
     }
 
     /// Runs series with random faults until they have used `steps` steps.
@@ -312,7 +370,8 @@ impl<'a> Episodes<'a> {
             if share == 0 || self.are_decisive() {
                 return;
             }
-            self.run((number, Extent::Random), (share, 0), meter, on_progress);
+            let series = self.series(number, Extent::Random, share, meter);
+            self.run(series, meter, on_progress);
         }
     }
 
@@ -323,14 +382,14 @@ impl<'a> Episodes<'a> {
         kinds.retain(|kind| {
             !self.is_violated(Some(*kind)) && self.options.series.is_none() && self.may_continue()
         });
-        let remainders = Vec::from_iter(kinds.into_iter().map(|kind| self.remainder(kind)));
+        let remainders = Vec::from_iter(kinds.into_iter().map(|kind| self.profile.remainder(kind)));
         let sufficient = budget
             .steps()
             .and_then(|steps| sufficient_budget(steps.max(used), &remainders));
-        let profile = match self.runner {
-            Ok(runner) => runner.profile,
-            Err(failed) => return *failed,
-        };
+        if let Err(failed) = self.runner {
+            return *failed;
+        }
+        let profile = self.profile;
         let deadlines = profile.deadline_note();
         // The first decisive series gives the verdict, and a violation without a fault matters most.
         self.finished.sort_by_key(|it| {
@@ -402,8 +461,8 @@ mod tests {
 
     #[test]
     fn the_kinds_with_expensive_episodes_get_larger_shares() {
-        assert_eq!(first_share(&FaultKind::ALL, 10_000), 2_000);
-        assert_eq!(first_share(&[Crash, FaultKind::Shutdown], 9_000), 3_000);
+        assert_eq!(share(Delay, &FaultKind::ALL, 14_000), 3_000);
+        assert_eq!(share(Crash, &[Crash, FaultKind::Outage], 10_000), 4_000);
     }
 
     fn left(core_episodes: u64, episodes: u64) -> Option<Remainder> {

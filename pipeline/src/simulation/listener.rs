@@ -19,7 +19,7 @@ pub(crate) trait Listener {
     /// Is called before each search and each series of episodes.
     fn stage(&self, _stage: Stage) {}
 
-    /// Is called with the latest result before episodes continue the check.
+    /// Is called with the result of each series of episodes, and with that of the search before them.
     fn interim(&self, _result: &Attempt) {}
 }
 
@@ -77,14 +77,15 @@ impl Stage {
         }
     }
 
-    /// Describes the shrinking of a counterexample that this stage has found, which has `steps` of its own.
-    pub(super) fn shrinking(&self, steps: u64) -> Stage {
+    /// Describes the shrinking of a counterexample, which has `steps` of its own. It must be called on the
+    /// thread that shrinks, whose steps `gauge` counts.
+    pub(super) fn shrinking(gauge: &Gauge, steps: u64) -> Stage {
         rowlock_program::gauge::publish();
-        let earlier = self.used.steps();
+        let earlier = gauge.steps();
         Stage {
             activity: "shortening the counterexample".to_owned(),
             budget: Budget::Steps(steps),
-            used: self.used.clone(),
+            used: gauge.clone(),
             earlier,
             limit: earlier + steps,
             extension: None,
@@ -170,7 +171,7 @@ mod tests {
             "trying a crash at each point (finishing beyond the budget; at most 350 steps left)"
         );
         assert_eq!(
-            text_after(100, &stage.shrinking(300)),
+            text_after(100, &Stage::shrinking(&meter.gauge, 300)),
             "shortening the counterexample (200 of 300 steps left)"
         );
     }

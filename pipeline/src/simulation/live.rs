@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::setup;
 use rowlock_explorer::{OnProgress, ProcessSpec, Reductions, Series, Worker, WorkerProfile};
-use rowlock_model::fault::FaultTable;
+use rowlock_model::fault::{FaultRow, FaultTable};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::{ENQUEUE, JOB_PLACEHOLDER, LiveCounts};
 use rowlock_model::note::{Note, Setting};
@@ -17,6 +17,7 @@ use rowlock_model::plan::PlanMode;
 use rowlock_model::program::Supervision;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Counts, Exploration, Verdict};
+use rowlock_model::work::{self, Allowance};
 use rowlock_model::{ErrorClass, Guarantee, Session};
 use rowlock_oracle::PropertyFacts;
 use rowlock_program::Program;
@@ -28,7 +29,7 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::live::{SeriesSeed, run_setup, start_micros};
 use rowlock_wire::explore::{Client, Seeds};
 
-use super::attempt::{Attempt, Rejected};
+use super::attempt::{Attempt, Rejected, catch_panic};
 use super::{CaseOutcome, ExploreOptions, programs};
 use crate::database::simulator;
 use crate::saved_order::Finder;
@@ -61,18 +62,59 @@ pub(super) fn is_decisive(attempt: &Attempt) -> bool {
     !matches!(&attempt.outcome, CaseOutcome::Done(found, _) if found.verdict.is_clean_sample())
 }
 
+/// A series with everything else on which its result depends, so that any thread can run it.
+pub(super) struct Task {
+    pub(super) series: Series,
+    pub(super) limits: TaskLimits,
+    /// What the earlier series have found.
+    pub(super) profile: WorkerProfile,
+}
+
+/// The limits of a [`Task`], which depend on the results of all earlier series.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TaskLimits {
+    /// The number of steps at which the series is cut short.
+    pub(super) all: u64,
+    /// The number of those steps that may be used to shrink a counterexample.
+    pub(super) shrinking: u64,
+}
+
+impl TaskLimits {
+    /// Returns the steps for shrinking that remain after the episodes have taken `used`.
+    pub(super) fn shrinking_after(self, used: u64) -> u64 {
+        self.shrinking.min(self.all.saturating_sub(used))
+    }
+}
+
+/// A series that has run.
+pub(super) struct Finished {
+    pub(super) attempt: Attempt,
+    pub(super) series: Series,
+    /// The profile of its task, with what the series has added.
+    pub(super) profile: WorkerProfile,
+    /// The number of steps that it has used.
+    pub(super) used: u64,
+}
+
+impl Finished {
+    /// Returns the row of the table in which the series has found a violation.
+    pub(super) fn violated_row(&self) -> Option<&FaultRow> {
+        let rows = &self.attempt.found()?.faults.rows;
+        rows.iter().find(|row| row.violated.is_some())
+    }
+}
+
 /// Runs series (batches of random episodes) of one case on the current thread. It holds the
 /// simulated server in its state after the setup, from which each series starts.
 pub(super) struct Runner<'a> {
-    scenario: &'a Scenario,
+    pub(super) scenario: &'a Scenario,
     /// The case, without the built-in checks that need the end of a run.
     case: Case,
     options: ExploreOptions,
     db: BoxedEngine,
     /// Whether the setup ran under virtual time, so that every check of this case starts from the
     /// same state.
-    is_repeatable: bool,
-    pub(super) profile: WorkerProfile,
+    pub(super) is_repeatable: bool,
 }
 
 impl<'a> Runner<'a> {
@@ -113,20 +155,43 @@ impl<'a> Runner<'a> {
             options: options.clone(),
             db,
             is_repeatable,
-            profile: WorkerProfile::default(),
         })
+    }
+
+    /// Runs the series of `task`. If it finds a violation, `shrinking_steps` gets the number of steps that it
+    /// has used, and returns the number with which the counterexample is shrunk.
+    pub(super) fn run(
+        &self,
+        task: Task,
+        on_progress: &mut OnProgress<'_>,
+        shrinking_steps: &dyn Fn(u64) -> u64,
+    ) -> Finished {
+        let (series, mut profile) = (task.series, task.profile);
+        let before = work::spent();
+        let _allowance = Allowance::part(task.limits.all);
+        let shrinking_steps = &|| shrinking_steps(work::spent() - before);
+        let attempt = catch_panic(self.scenario, || {
+            self.run_series(series, &mut profile, false, on_progress, shrinking_steps)
+        });
+        Finished {
+            attempt,
+            series,
+            profile,
+            used: work::spent() - before,
+        }
     }
 
     /// Runs a series. If `sends_pings` is true, the workers' pings reach the server even in a case
     /// without faults. A series that turns out to need that, as after an idle timeout, is repeated.
-    /// If the options have a saved order, the series consists of its episodes. `on_shrinking` is told how
-    /// many steps the shrinking of a counterexample may take.
+    /// If the options have a saved order, the series consists of its episodes. A counterexample is
+    /// shrunk with as many steps as a call of `shrinking_steps` then returns.
     pub(super) fn run_series(
         &self,
         series: Series,
+        profile: &mut WorkerProfile,
         sends_pings: bool,
         on_progress: &mut OnProgress<'_>,
-        on_shrinking: &dyn Fn(u64),
+        shrinking_steps: &dyn Fn() -> u64,
     ) -> Attempt {
         let Runner {
             scenario,
@@ -134,6 +199,7 @@ impl<'a> Runner<'a> {
             options,
             ..
         } = self;
+        let earlier_profile = profile.clone();
         let mut db = self.db.clone();
         let seed = SeriesSeed {
             seed: series.seed,
@@ -194,7 +260,7 @@ impl<'a> Runner<'a> {
                     (found, None)
                 })
         } else {
-            explorer.live(series, &self.profile, on_progress, on_shrinking)
+            explorer.live(series, profile, on_progress, shrinking_steps)
         };
         let (mut found, episodes) = match result {
             Ok(result) => result,
@@ -209,8 +275,8 @@ impl<'a> Runner<'a> {
         if workers.iter().any(|(_, runs)| runs.may_have_wrong_ping()) {
             // End the processes of these workers before the next ones start.
             drop(workers);
-            self.profile.undo_series();
-            return self.run_series(series, true, on_progress, on_shrinking);
+            *profile = earlier_profile;
+            return self.run_series(series, profile, true, on_progress, shrinking_steps);
         }
         if let Verdict::Unsupported(unsupported) = &found.verdict {
             let diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
@@ -595,8 +661,9 @@ pub(crate) mod tests {
             extent,
             steps: 0,
             core_steps: 0,
+            episode_steps: None,
             budget_left: 0,
-            shrinking_steps: 0,
+            grace_steps: 0,
         }
     }
 

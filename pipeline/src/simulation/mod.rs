@@ -17,6 +17,7 @@ pub(crate) mod next;
 pub(crate) mod permission;
 pub(crate) mod programs;
 mod routines;
+mod second_thread;
 mod setup_objects;
 mod stages;
 
@@ -78,7 +79,7 @@ pub struct ExploreOptions {
     pub granularity: Option<Granularity>,
     /// Guarantees to check in every case, in addition to those that its file requests.
     pub guarantees: Vec<Guarantee>,
-    /// The threads that a large exhaustive search may use.
+    /// The threads that a large exhaustive search may use. The sweep of workers uses up to two.
     pub threads: Threads,
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
     /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].

@@ -65,6 +65,8 @@ pub(super) struct ProgramFacts {
     pub(super) has_unsearched_fault: bool,
     /// Whether the search without a fault has found a violation.
     pub(super) fails_without_fault: bool,
+    /// Whether the search without a fault has not finished.
+    pub(super) lacks_faultless_search: bool,
     /// The number of wake-ups for which the search has followed a worker, if it has such a bound.
     pub(super) wakeups: Option<u32>,
     /// Whether the user has allowed delays without saying how many.
@@ -164,8 +166,11 @@ fn later_stages(found: &Exploration, programs: &ProgramFacts) -> Vec<Next> {
     if programs.must_stop || programs.has_tried_enough || has_stopped_at_violation(found) {
         return stages;
     }
-    // No number of steps would finish the search of a worker that keeps polling.
-    if obstacle(found) == Some(LeftoverKind::Budget) && !keeps_polling(found) {
+    // No number of steps would prove anything about a worker that keeps polling. However, in a check with core
+    // points, the search without a fault has had only a small share, and may still find a race.
+    let was_postponed =
+        programs.has_producer && programs.has_contract && programs.lacks_faultless_search;
+    if obstacle(found) == Some(LeftoverKind::Budget) && (was_postponed || !keeps_polling(found)) {
         stages.push(Next::Resume);
     }
     if programs.has_default_delays

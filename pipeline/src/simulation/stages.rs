@@ -20,13 +20,18 @@ use super::by_fault::{ByFault, has_left_out, orders};
 use super::conclusion::{Stages, conclude};
 use super::episodes::Episodes;
 use super::listener::{Listener, Stage};
-use super::live::{self, Runner};
+use super::live;
 use super::meter::Meter;
 use super::next::{FIRST_WAKEUPS, Next, ProgramFacts};
 use super::programs::{self, Loaded};
 use super::{CaseOutcome, ExploreOptions, check_on};
 use crate::database::simulator;
 use crate::{Bounds, PlanMode, Verdict};
+
+/// The number of steps that the search without a fault gets before the core points of a table.
+/// Workers that need more are so large that faults are a better use of the budget. Their search
+/// [resumes](Next::Resume) after the sweep, if steps are left.
+const FIRST_SEARCH_STEPS: u64 = Budget::DEFAULT_STEPS / 10;
 
 /// Does the work of [`attempt`](super::attempt::attempt).
 pub(super) fn check(
@@ -304,7 +309,13 @@ impl<'a> Check<'a> {
             // Other seeds and the sweep need some steps even if the search never finishes.
             (false, true) => left - (left / 4).min(Budget::DEFAULT_STEPS),
             // The sweep decides whether a job is lost, so it needs most of the steps.
-            (false, false) if self.case.live.has_first_job => self.unreserved_steps() / 4,
+            (false, false) if self.case.live.has_first_job => {
+                let all = self.unreserved_steps() / 4;
+                if live::has_core_points(self.original) {
+                    return (all.min(FIRST_SEARCH_STEPS), all);
+                }
+                all
+            }
             (false, false) => return (left / 4, left / 2),
         };
         (all, all)
@@ -478,13 +489,13 @@ impl<'a> Check<'a> {
     }
 
     fn new_episodes(&self) -> Episodes<'a> {
-        let runner = Runner::load(
+        Episodes::new(
             self.scenario,
             self.original,
             self.is_imported,
             &self.options,
-        );
-        Episodes::new(self.original, &self.options, self.listener, runner)
+            self.listener,
+        )
     }
 
     /// Runs one series alone, with the whole budget.
@@ -511,6 +522,11 @@ impl<'a> Check<'a> {
             has_producer: case.live.has_first_job,
             has_unsearched_fault: self.original.bounds.needs_episodes(),
             has_contract: case.has_contract(),
+            lacks_faultless_search: self
+                .by_fault
+                .pending
+                .first()
+                .is_some_and(|bounds| bounds.faults().is_empty()),
             wakeups: options.programs.wakeups,
             has_default_delays: case.bounds.delays.is_none(),
             fails_without_fault: self

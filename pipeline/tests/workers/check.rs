@@ -200,6 +200,12 @@ impl Check {
         self
     }
 
+    /// Lets a second thread run some series of the sweep.
+    pub(crate) fn on_two_threads(mut self) -> Check {
+        self.options.explore.threads = rowlock_pipeline::Threads::new(2);
+        self
+    }
+
     /// Lets the report of a violation give advice, and a fix if one is found.
     pub(crate) fn with_fixes(mut self) -> Check {
         self.options.fixes = TryFixes::Auto;

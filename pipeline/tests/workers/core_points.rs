@@ -6,7 +6,8 @@ use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
 use crate::poller::{
-    Poller, finish, ids, is_stopped_within, lease, queue, queue_with, report_handled, run, sleep,
+    Poller, connect_patiently, finish, ids, is_stopped_within, lease, queue, queue_with,
+    report_handled, run, sleep,
 };
 
 /// Sends these statements once a second, on a connection of its own. Ends the program after an error.
@@ -80,6 +81,21 @@ fn the_core_points_of_all_rows_precede_the_maintenance() {
         .assert_says("faults at only");
 }
 
+/// A second thread runs series before it knows how many steps the earlier ones leave, and whether one of them finds
+/// a violation. Of these checks, the first runs out of steps, and the second loses jobs in several rows.
+#[test]
+fn the_report_does_not_depend_on_the_number_of_threads() {
+    const CLAIM_AND_DELETE: &str = "DELETE FROM job WHERE id = (SELECT id FROM job ORDER BY id LIMIT 1 \
+        FOR UPDATE SKIP LOCKED) RETURNING id";
+    let correct = || with_chores(queue(), 0, &[]).budget(5_000);
+    let lossy = || queue().workers(|process| Poller::new(CLAIM_AND_DELETE).main(process));
+    let checks: [&dyn Fn() -> Check; 2] = [&correct, &lossy];
+    for check in checks {
+        let [one, two] = [check(), check().on_two_threads()].map(Check::run);
+        assert_eq!(one.text(), two.text());
+    }
+}
+
 /// Each round would otherwise advance the clock by five seconds, so that a pause takes 720 of them.
 #[test]
 fn a_timeout_that_is_always_pending_does_not_cut_every_jump_of_the_clock() {
@@ -121,6 +137,30 @@ fn an_endless_episode_ends_only_its_own_point() {
         .run()
         .assert_inconclusive("the result is unknown for `drop`")
         .assert_says("delay once")
+        .assert_says("a run had not ended");
+}
+
+/// Each new event counts as progress, so the timers stay on time, and a pause of an hour takes 3,600 rounds.
+#[test]
+fn a_costly_episode_leaves_steps_for_the_other_rows() {
+    let check = queue().workers(|process| {
+        let own = process.clone();
+        process.spawn(async move {
+            for tick in 0.. {
+                own.report(format!("tick {tick} of {}", own.random()));
+                sleep(&own, 1.0).await;
+            }
+        });
+        Poller::new(lease("30 seconds", 1)).main(process)
+    });
+    let check = check
+        .faults("delay,crash")
+        .budget(30_000)
+        .max_depth(100_000);
+    check
+        .run()
+        .assert_inconclusive("the result is unknown for `delay`")
+        .assert_says("crash twice")
         .assert_says("a run had not ended");
 }
 
@@ -167,7 +207,7 @@ fn a_job_that_overtakes_another_is_found_without_luck() {
 }
 
 /// After the shutdown, the other worker takes the second job. Its handler would outlast the lease if its
-/// timer were as late as those of idle workers.
+/// timer were as late as those of idle workers. The errors of another task do not mean that it has given up the job.
 #[test]
 fn time_does_not_hurry_while_a_worker_handles_a_job() {
     async fn main(process: Process) -> Outcome {
@@ -180,6 +220,13 @@ fn time_does_not_hurry_while_a_worker_handles_a_job() {
             &process,
             &["SELECT 6", "SELECT 7", "SELECT 8", "SELECT 9", "SELECT 10"],
         );
+        let own = process.clone();
+        process.spawn(async move {
+            let db = &mut connect_patiently(&own).await;
+            while run(db, "SELECT 1 / 0").await.is_err() {
+                sleep(&own, 1.0).await;
+            }
+        });
         let db = &mut Connection::open(&process).await?;
         loop {
             for job in ids(db, &lease("30 seconds", 1), &[]).await? {

@@ -41,6 +41,7 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -250,6 +251,15 @@ pub struct Environment {
     pub has_virtual_time: bool,
     /// The virtual wall clock in microseconds since 1970-01-01 UTC, or `None` for the real one.
     pub wall_micros: Option<i64>,
+}
+
+static HAS_BOUND_FIXED_ADDRESS: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether any program that this process has supervised has tried to bind a socket to a port or an
+/// abstract name of its own choice, as a worker with a page of metrics does. All programs share those
+/// addresses, so two runs of such a program at the same time would disturb each other.
+pub fn has_bound_fixed_address() -> bool {
+    HAS_BOUND_FIXED_ADDRESS.load(Ordering::Relaxed)
 }
 
 /// The threads of a program at one moment, each as its real process ID and thread ID.

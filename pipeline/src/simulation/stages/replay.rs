@@ -1,11 +1,12 @@
 //! Runs a saved order on the simulator, in place of the stages of a check.
 
-use rowlock_explorer::OnProgress;
+use rowlock_explorer::{OnProgress, WorkerProfile};
 use rowlock_model::work::Allowance;
 use rowlock_reports::Diagnostic;
 
-use super::{Attempt, CaseOutcome, Check, Next, PlanMode, Rejected, Runner, programs};
+use super::{Attempt, CaseOutcome, Check, Next, PlanMode, Rejected, programs};
 use crate::saved_order::{Finder, SavedOrder, inapplicable};
+use crate::simulation::live::Runner;
 
 impl Check<'_> {
     /// Returns what a later check needs to repeat a run of the last search.
@@ -72,7 +73,14 @@ impl Check<'_> {
                     &self.options,
                 ) {
                     Ok(runner) => {
-                        runner.run_series(episodes.series(), *sends_pings, on_progress, &|_| {})
+                        let profile = &mut WorkerProfile::default();
+                        runner.run_series(
+                            episodes.series(),
+                            profile,
+                            *sends_pings,
+                            on_progress,
+                            &|| 0,
+                        )
                     }
                     Err(failed) => *failed,
                 }

@@ -2,6 +2,7 @@
 //! neither with each other nor with an instance that the user has started.
 
 use std::net::TcpListener;
+use std::sync::atomic::Ordering;
 
 use super::listeners;
 use super::network::destination;
@@ -25,6 +26,15 @@ impl State {
             Some((asked, port)) if write_port(call, port).is_ok() => OnExit::EndMovedBind(asked),
             _ => OnExit::EndBind,
         };
+        let is_fixed = match destination(call) {
+            Ok(Some(Address::Ip(address))) => address.port() != 0,
+            // A file is in the private view of the program.
+            Ok(Some(Address::Path(_)) | None) | Err(_) => false,
+            Ok(Some(_)) => true,
+        };
+        if is_fixed && matches!(on_exit, OnExit::EndBind) {
+            crate::HAS_BOUND_FIXED_ADDRESS.store(true, Ordering::Relaxed);
+        }
         Answer::Change(*call, on_exit)
     }
 

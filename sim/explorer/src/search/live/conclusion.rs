@@ -8,7 +8,7 @@ use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::LiveCounts;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
-use rowlock_model::work::{self, Allowance};
+use rowlock_model::work::Allowance;
 
 use super::judge::{Control, Tally, Unknown};
 use super::runner::Runner;
@@ -28,13 +28,13 @@ pub(crate) struct Concluded {
 }
 
 /// Returns the result of a series that has ended because of `halt`, or has run all its episodes. A
-/// counterexample is shrunk first, and `on_shrinking` is told how many steps that may take.
+/// counterexample is shrunk first, with as many steps as a call of `shrinking_steps` then returns.
 pub(crate) fn conclude(
     mut run: SeriesRun<'_, Simulator<'_>>,
     halt: Option<Halt>,
     limits: &Limits,
     profile: &WorkerProfile,
-    on_shrinking: &dyn Fn(u64),
+    shrinking_steps: &dyn Fn() -> u64,
 ) -> Result<Concluded, ExploreError> {
     let series = run.series;
     // The runs of the shrinker must not count.
@@ -62,9 +62,8 @@ pub(crate) fn conclude(
             error => return Err(error),
         },
         Some(Halt::Failed(mut failure)) => {
-            if series.shrinking_steps > 0 {
-                let _allowance = Allowance::part(series.shrinking_steps);
-                on_shrinking(work::left());
+            if let steps @ 1.. = shrinking_steps() {
+                let _allowance = Allowance::part(steps);
                 failure = run.shrink(failure)?;
             }
             let finding = &*failure.finding;

@@ -72,14 +72,14 @@ impl Explorer {
     /// a few jobs and at most one fault. Some processes must be [live](crate::ProcessSpec::live). A
     /// process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs. If there
     /// is no such process, the jobs are those of the setup, and each episode starts from the setup
-    /// again. All series of one check must get the same `profile`.
+    /// again. Each series of one check must get the `profile` that the earlier ones have left.
     ///
     /// Without a violation, the verdict is
     /// [`NoViolation`](rowlock_model::inconclusive::IncompleteReason::NoViolation), even if the workers have
     /// handled no job. The caller decides from the [counts](rowlock_model::verdict::Counts::live)
     /// of all series whether enough was exercised. A violation comes with the episodes that
-    /// [repeat](Self::repeat_episodes) it. It is shrunk first, and `on_shrinking` is told how many steps
-    /// that may take.
+    /// [repeat](Self::repeat_episodes) it. It is shrunk first, with as many steps as a call of `shrinking_steps`
+    /// then returns.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -89,9 +89,9 @@ impl Explorer {
         series: Series,
         profile: &WorkerProfile,
         progress: &mut OnProgress<'_>,
-        on_shrinking: &dyn Fn(u64),
+        shrinking_steps: &dyn Fn() -> u64,
     ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
-        self.run_series(series, profile, progress, on_shrinking, &mut |run| {
+        self.run_series(series, profile, progress, shrinking_steps, &mut |run| {
             run.run_episodes()
         })
     }
@@ -110,7 +110,7 @@ impl Explorer {
         let profile = WorkerProfile::default();
         let progress = &mut |_: &Progress| ControlFlow::Continue(());
         let (found, _) =
-            self.run_series(saved.series(), &profile, progress, &|_| {}, &mut |run| {
+            self.run_series(saved.series(), &profile, progress, &|| 0, &mut |run| {
                 run.repeat(saved)?;
                 events = run.runner.events()?;
                 Ok(())
@@ -127,18 +127,18 @@ impl Explorer {
         series: Series,
         profile: &WorkerProfile,
         progress: &mut OnProgress<'_>,
-        on_shrinking: &dyn Fn(u64),
+        shrinking_steps: &dyn Fn() -> u64,
         play: &mut Play<'_>,
     ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
         let mut counterexample = None;
         let mut found = self.run_limited(|exploration, limits| {
             let bounds = exploration.bounds.clone();
-            let simulator = Simulator::new(exploration, limits.depth as usize);
+            let simulator = Simulator::new(exploration, limits.depth as usize, series.grace_steps);
             let judge = Judge::new(simulator.roster(), bounds);
             let progress = &mut |report: &Progress| progress(report);
             let mut run = SeriesRun::new(series, simulator, judge, profile, progress);
             let halt = play(&mut run).err();
-            let concluded = conclusion::conclude(run, halt, limits, profile, on_shrinking)?;
+            let concluded = conclusion::conclude(run, halt, limits, profile, shrinking_steps)?;
             counterexample = concluded.counterexample;
             Ok(concluded.found)
         })?;

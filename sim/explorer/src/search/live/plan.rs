@@ -29,6 +29,10 @@ pub(crate) struct Plan {
     pub(crate) order: Order,
     pub(crate) timers: Timers,
     pub(crate) settling: Settling,
+    /// The number of [steps of the budget](rowlock_model::work) since its fault after which the episode is given
+    /// up. The wait for a job that may be lost does not count, because it decides the verdict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cost_max: Option<u64>,
     /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
     /// is not started again after a crash, since it would then repeat its work.
     pub(crate) runs_once: bool,
@@ -62,8 +66,8 @@ pub(crate) struct Timers {
     /// For how long a timer may be postponed so that it fires together with the timer of another
     /// worker. Workers that wake at the same time compete for the same job.
     pub(crate) gathering: i64,
-    /// Whether timers that may be late are much later than usual, because each round of the idle workers
-    /// takes many steps.
+    /// Whether timers that may be late are much later than usual, because the long waits of a sweep
+    /// would otherwise take too many steps.
     pub(crate) is_hurried: bool,
 }
 
@@ -573,6 +577,7 @@ impl Plan {
                 ends_at_repetition: false,
                 awaits_listeners: false,
             },
+            cost_max: None,
             runs_once: false,
             rules,
         }

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 
 use rowlock_model::verdict::Bounds;
 
+use crate::search::live::judge::Places;
 use crate::search::live::plan::{
     Action, Fault, Injection, Moment, Order, Place, Plan, Punctuality, Rule, Settling, Timers,
     Trigger,
@@ -40,8 +41,10 @@ const GATHERING: i64 = 50 * MILLISECOND;
 /// again, in microseconds.
 const RACE_GATHERING: i64 = 2 * SECOND;
 
-/// The number of steps in a round of idle workers above which their timers are [hurried](Timers::is_hurried).
-const COSTLY_ROUND: usize = 30;
+/// The product of the workers' points and the steps of their idle round above which timers are
+/// [hurried](Timers::is_hurried). A sweep of all kinds has about ten episodes for each point, and a wait of an hour
+/// takes about thirty rounds at the usual pace. A larger product therefore exceeds the default budget.
+const COSTLY_SWEEP: usize = 100;
 
 /// A fault with the point at which it strikes.
 #[derive(Clone, Copy, Debug)]
@@ -74,8 +77,8 @@ pub(crate) struct Catalog {
     sampler: Sampler,
     /// See [`Plan::runs_once`].
     pub(crate) runs_once: bool,
-    /// The number of steps that the idle workers take when all their timers fire, once that is known.
-    pub(crate) idle_round: usize,
+    /// See [`Timers::is_hurried`].
+    is_hurried: bool,
 }
 
 impl Catalog {
@@ -83,11 +86,18 @@ impl Catalog {
         Catalog {
             // The first episode shows whether this is so.
             runs_once: !roster.has_producer(),
-            idle_round: 0,
+            is_hurried: false,
             roster,
             bounds,
             sampler,
         }
+    }
+
+    /// Chooses the pace of later plans, for workers that have these `places`, and take `idle_round` steps when
+    /// all their timers fire.
+    pub(crate) fn adapt_pace(&mut self, places: &Places, idle_round: usize) {
+        let points = places.all().iter().filter(|place| place.is_work()).count();
+        self.is_hurried = points * idle_round > COSTLY_SWEEP;
     }
 
     /// Returns the plan of an episode without a fault, in which `jobs` jobs arrive whenever the workers
@@ -113,7 +123,7 @@ impl Catalog {
                 punctuality: Punctuality::Usual,
                 tolerance: LEAST_LATENESS,
                 gathering: GATHERING,
-                is_hurried: self.idle_round > COSTLY_ROUND,
+                is_hurried: self.is_hurried,
             },
             settling: Settling {
                 // Without a producer, no later episode continues this run.
@@ -126,6 +136,7 @@ impl Catalog {
                 ends_at_repetition: false,
                 awaits_listeners: true,
             },
+            cost_max: None,
             runs_once: self.runs_once,
             rules: vec![prompt_job(); jobs],
         }

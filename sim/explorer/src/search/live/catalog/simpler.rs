@@ -46,11 +46,12 @@ impl From<Vec<Plan>> for Candidate {
 pub(crate) type Pass = fn(Original<'_>) -> Vec<Candidate>;
 
 /// The passes for a run in which no worker has [stalled](Original::may_have_stall), in their order.
-pub(crate) const PASSES: [Pass; 4] = [
+pub(crate) const PASSES: [Pass; 5] = [
     fewer_episodes,
     shorter_delay,
     confirmable_fault,
     shorter_advance,
+    usual_pace,
 ];
 
 impl Original<'_> {
@@ -213,6 +214,16 @@ fn shorter_advance(original: Original<'_>) -> Vec<Candidate> {
         Candidate::from(plans)
     };
     Vec::from_iter([0].into_iter().chain(CONFIRMABLE_WAITS).map(with_advance))
+}
+
+/// Proposes that no timer is [hurried](crate::search::live::plan::Timers::is_hurried), so that the workers poll
+/// more as they would in production. This pass is the last, because its run takes the most steps.
+fn usual_pace(original: Original<'_>) -> Vec<Candidate> {
+    let mut plans = original.summary.plans.clone();
+    for plan in &mut plans {
+        plan.timers.is_hurried = false;
+    }
+    Vec::from_iter((plans != original.summary.plans).then(|| plans.into()))
 }
 
 impl Catalog {

@@ -4,8 +4,9 @@
 //! A job is typically lost or repeated only by a fault at one of these *points*, such as a crash
 //! between the claim and the handler. Random faults can miss that point for dozens of episodes.
 //!
-//! A sweep can span several series. The first of them [defers](Sweep::defer_other_points) all faults
-//! except those at the [core points](super::job_path), so that the other kinds of faults reach theirs first.
+//! All faults of a sweep are planned when it begins, so that those which the budget does not reach count as
+//! missing. They are divided into [parts](Part), each of which begins with the [core points](super::job_path).
+//! A sweep can span several series.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,18 +26,29 @@ use crate::search::live::time::{SETTLING, max_delay, max_length};
 /// The number of jobs that arrive together in the episode that finds the places.
 pub(crate) const BATCH_JOBS: usize = 2;
 
+/// A part of a sweep. A series goes through the parts in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Part {
+    /// The faults that the same workers can meet one after another. A long wait then reveals their late effects.
+    #[default]
+    Main,
+    /// The [late starts](Sweep::add_late_starts), each of which begins a new run.
+    LateStarts,
+    /// The [failing queries](Sweep::add_failing_queries), each of which is followed by solos that end the run.
+    FailingQueries,
+}
+
 /// The faults of a sweep that remain, and the points at which earlier ones have struck.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sweep {
+    /// The part that is [selected](Sweep::select).
+    part: Part,
+    /// The faults that remain of that part.
     remaining: VecDeque<AimedFault>,
-    /// The faults that remain, but are left to a later series.
-    deferred: Vec<AimedFault>,
+    /// The faults that remain of the other parts.
+    other_parts: BTreeMap<Part, VecDeque<AimedFault>>,
     /// The path of a job. Without one, no point is a core point.
     path: JobPath,
-    /// Whether the faults that need a run of their own have been planned.
-    pub(crate) has_new_runs: bool,
-    /// Whether a fault of this sweep has repeated a job.
-    pub(crate) has_repetition: bool,
     /// The places that an episode has failed to reach, each with the number of jobs for its later
     /// episodes. That is a batch if the failed episode had one job, and one job if it had a batch.
     unreached: BTreeMap<Place, usize>,
@@ -223,13 +235,13 @@ impl Sweep {
             FaultKind::Crash | FaultKind::Shutdown => &[],
         };
         let possible = ways.iter().filter(|(_, length)| *length > 0);
-        self.remaining
-            .extend(possible.map(|&(injection, length)| AimedFault {
-                trigger: Trigger::at(place, Moment::Before),
-                fault: Fault::new(injection, length),
-                has_late_rival: true,
-                is_retried: false,
-            }));
+        let faults = possible.map(|&(injection, length)| AimedFault {
+            trigger: Trigger::at(place, Moment::Before),
+            fault: Fault::new(injection, length),
+            has_late_rival: true,
+            is_retried: false,
+        });
+        self.faults_of(Part::LateStarts).extend(faults);
     }
 
     /// Plans a fault of `kind` at each query that precedes the end of the handler, if that kind breaks a
@@ -248,19 +260,46 @@ impl Sweep {
             .rev()
             .filter(|place| place.kind == PlaceKind::Read);
         let triggers = queries.map(|place| Trigger::at(*place, Moment::Before));
-        self.remaining
-            .extend(triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, 0))));
+        let faults = triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, 0)));
+        self.faults_of(Part::FailingQueries).extend(faults);
+    }
+
+    fn faults_of(&mut self, part: Part) -> &mut VecDeque<AimedFault> {
+        if part == self.part {
+            &mut self.remaining
+        } else {
+            self.other_parts.entry(part).or_default()
+        }
     }
 
     /// Removes the late starts that remain.
     pub(crate) fn skip_late_starts(&mut self) {
-        self.remaining.retain(|aimed| !aimed.has_late_rival);
+        self.faults_of(Part::LateStarts).clear();
     }
 
-    /// Puts the faults at the core points of `path` first. The other places of `path` follow, and periodic
-    /// maintenance comes last.
+    pub(crate) fn part(&self) -> Part {
+        self.part
+    }
+
+    /// Takes the [upcoming](Self::upcoming) faults from `part`.
+    pub(crate) fn select(&mut self, part: Part) {
+        let earlier = std::mem::take(&mut self.remaining);
+        self.other_parts.insert(self.part, earlier);
+        self.part = part;
+        self.remaining = self.other_parts.remove(&part).unwrap_or_default();
+        self.prioritize();
+    }
+
+    /// Sets the `path` of a job, which determines the core points.
     pub(crate) fn follow(&mut self, path: &JobPath) {
         self.path = path.clone();
+        self.prioritize();
+    }
+
+    /// Puts the faults at the core points first. The other places of the path of a job follow, and periodic
+    /// maintenance comes last.
+    fn prioritize(&mut self) {
+        let path = &self.path;
         let mut faults = Vec::from(std::mem::take(&mut self.remaining));
         faults.sort_by_key(|aimed| {
             let is_maintenance = aimed.trigger.place().is_some_and(|place| {
@@ -273,25 +312,13 @@ impl Sweep {
 
     /// Returns whether a fault strikes a core point. The outages of idle workers and the late starts
     /// count too, because each job can meet them.
-    fn is_core(&self, aimed: &AimedFault) -> bool {
+    pub(crate) fn is_core(&self, aimed: &AimedFault) -> bool {
         let place = aimed.trigger.place();
         !self.path.core.is_empty()
             && (aimed.has_late_rival || place.is_none_or(|place| self.path.is_core(place)))
     }
 
-    /// Leaves the faults that strike no core point to a later series, which must [resume](Self::resume) them.
-    pub(crate) fn defer_other_points(&mut self) {
-        let faults = std::mem::take(&mut self.remaining).into_iter();
-        let (core, others): (Vec<_>, _) = faults.partition(|aimed| self.is_core(aimed));
-        self.remaining = core.into();
-        self.deferred.extend(others);
-    }
-
-    pub(crate) fn resume(&mut self) {
-        self.remaining.extend(self.deferred.drain(..));
-    }
-
-    /// Returns the fault for the next episode, or `None` if the sweep is finished.
+    /// Returns the fault for the next episode, or `None` if the selected part is finished.
     pub(crate) fn upcoming(&self) -> Option<AimedFault> {
         self.remaining.front().copied()
     }
@@ -345,7 +372,10 @@ impl Sweep {
                     ..aimed
                 });
             }
-            Strike::Discarded if self.discarded.insert(place) => self.remaining.push_back(aimed),
+            Strike::Discarded if self.discarded.insert(place) => {
+                self.remaining.push_back(aimed);
+                self.prioritize();
+            }
             Strike::Unreached | Strike::Endless => drop(self.missed.insert(place)),
             Strike::Discarded | Strike::Impossible => {}
         }
@@ -368,7 +398,8 @@ impl Sweep {
     }
 
     fn pending(&self) -> impl Iterator<Item = &AimedFault> {
-        self.remaining.iter().chain(&self.deferred)
+        let other_parts = self.other_parts.values().flatten();
+        self.remaining.iter().chain(other_parts)
     }
 
     /// Returns the number of faults that remain.
@@ -494,6 +525,7 @@ mod tests {
         ] {
             let mut sweep = Sweep::default();
             sweep.add_failing_queries(kind, &seen);
+            sweep.select(Part::FailingQueries);
             assert!(
                 sweep
                     .remaining
@@ -556,22 +588,35 @@ mod tests {
             ],
             places: places[1..].to_vec(),
         });
-        sweep.defer_other_points();
         assert_eq!((sweep.core_episodes(), sweep.episodes()), (3, 5));
         sweep.record(Strike::Hit);
         assert_eq!(sweep.missing_core_points(), [Handler, Acknowledgment]);
-        let strike = |site| {
-            if site == 4 {
-                Strike::Impossible
-            } else {
-                Strike::Endless
-            }
+        let strike = |site| match site {
+            4 => Strike::Impossible,
+            5 => Strike::Endless,
+            _ => Strike::Hit,
         };
-        assert_eq!(sites(&mut sweep, strike), [4, 5]);
+        assert_eq!(sites(&mut sweep, strike), [4, 5, 3, 1]);
         assert_eq!(sweep.missing_core_points(), [Acknowledgment]);
-        sweep.resume();
-        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 1]);
         assert_eq!(sweep.coverage(), (3, 4));
+    }
+
+    #[test]
+    fn a_claim_that_is_a_query_is_missing_until_the_last_part_has_run() {
+        use PlaceKind::{Event, Read, Write};
+        let kinds = [Read, Event, Write];
+        let seen = seen(&kinds, &[]);
+        let mut sweep = sweep_of(FaultKind::Drop, &kinds, true);
+        sweep.add_failing_queries(FaultKind::Drop, &seen);
+        sweep.follow(&JobPath {
+            core: vec![(CorePoint::Claim, seen.all()[0])],
+            places: seen.all().to_vec(),
+        });
+        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 3]);
+        assert_eq!(sweep.missing_core_points(), [CorePoint::Claim]);
+        sweep.select(Part::FailingQueries);
+        assert_eq!(sites(&mut sweep, |_| Strike::Hit), [1]);
+        assert_eq!(sweep.missing_core_points(), []);
     }
 
     #[test]

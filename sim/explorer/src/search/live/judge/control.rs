@@ -27,6 +27,7 @@ impl Control {
                     jobs += plan.jobs();
                     if jobs >= job as usize {
                         plan.timers.punctuality = Punctuality::Exact;
+                        plan.cost_max = None;
                     }
                 }
                 plans

@@ -13,7 +13,7 @@ use crate::search::live::judge::Places;
 use crate::search::live::time::SECOND;
 
 /// What the first episodes of a check have shown about workers that get jobs from a producer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Habits {
     pub(super) places: Places,
     /// The programs that have finished a job.
@@ -26,16 +26,18 @@ pub(super) struct Habits {
 
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
 /// the first series before it.
-#[derive(Debug, Default)]
+///
+/// Series with different kinds of faults do not depend on each other. Each can work on a copy of the
+/// profile, which the original then [adopts](Self::adopt).
+#[derive(Clone, Debug, Default)]
 pub struct WorkerProfile {
     /// Finding these takes many steps, so only the first series does that.
     pub(super) habits: OnceCell<Habits>,
     /// The sweep of each kind of fault, as the last series of that kind has left it.
     pub(super) sweeps: RefCell<BTreeMap<FaultKind, Sweep>>,
-    /// The sweeps as they were before the last series.
-    earlier_sweeps: RefCell<BTreeMap<FaultKind, Sweep>>,
-    /// Whether the workers have been [held](crate::search::live::catalog::Catalog::hold) at each place of the path.
-    pub(super) has_held_workers: Cell<bool>,
+    /// Whether the workers have competed for jobs without a fault: in a [hold](crate::search::live::catalog::Catalog::hold)
+    /// at each place of the path, and in the [races](crate::search::live::catalog::Catalog::race).
+    pub(super) has_competition: Cell<bool>,
     /// Whether a series has measured, or has tried to measure, the delay that repeats a job.
     pub(super) has_measured_delay: Cell<bool>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
@@ -68,13 +70,17 @@ impl WorkerProfile {
         })
     }
 
-    pub(super) fn begin_series(&self) {
-        self.earlier_sweeps.replace(self.sweeps.borrow().clone());
-    }
-
-    /// Takes back the faults of the last series, which was invalid and is to be repeated.
-    pub fn undo_series(&self) {
-        self.sweeps.replace(self.earlier_sweeps.take());
+    /// Adds what a series with this kind of `fault` has recorded in its `copy` of the profile.
+    pub fn adopt(&mut self, fault: Option<FaultKind>, copy: WorkerProfile) {
+        if let Some(micros) = copy.idle_micros.get() {
+            self.note_idle_time(micros);
+        }
+        let mut sweeps = copy.sweeps.into_inner();
+        let sweep = fault.and_then(|kind| sweeps.remove_entry(&kind));
+        self.sweeps.get_mut().extend(sweep);
+        *self.has_competition.get_mut() |= copy.has_competition.get();
+        *self.has_measured_delay.get_mut() |= copy.has_measured_delay.get();
+        self.habits = copy.habits;
     }
 
     /// Sets the numbers of points in the rows of `table` that have had episodes. If the check
@@ -90,8 +96,8 @@ impl WorkerProfile {
             let text = match (row.fault, sweep.map(Sweep::missing_core_points)) {
                 _ if !needs_core_points => continue,
                 _ if !has_path => "no job was followed from its claim to its end".to_owned(),
-                (None, _) if !self.has_held_workers.get() => {
-                    "two jobs at once were not tried at each step of a job".to_owned()
+                (None, _) if !self.has_competition.get() => {
+                    "not all runs in which the workers compete for jobs were tried".to_owned()
                 }
                 (Some(kind), Some(missing)) if !missing.is_empty() => {
                     let names = Vec::from_iter(missing.iter().map(|point| point.with_article()));

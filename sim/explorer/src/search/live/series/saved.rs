@@ -36,6 +36,9 @@ impl SavedEpisodes {
         let summary = failure.history.summary();
         let mut plans = summary.plans.clone();
         // The same steps can cost more in a replay, which must not end the episode before its violation.
+        for plan in &mut plans {
+            plan.cost_max = None;
+        }
         if let Some(last) = plans.last_mut() {
             last.settling.steps_max = None;
         }
@@ -65,8 +68,9 @@ impl SavedEpisodes {
             extent: Extent::Random,
             steps: 0,
             core_steps: 0,
+            episode_steps: None,
             budget_left: 0,
-            shrinking_steps: 0,
+            grace_steps: 0,
         }
     }
 }

@@ -4,9 +4,9 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::work;
 
 use super::profile::Habits;
-use super::state::{Extent, Halt, SeriesRun};
+use super::state::{Extent, Halt, Series, SeriesRun};
 use crate::search::live::catalog::job_path::JobPath;
-use crate::search::live::catalog::sweep::{self, BATCH_JOBS, Sweep};
+use crate::search::live::catalog::sweep::{self, BATCH_JOBS, Part, Sweep};
 use crate::search::live::judge::{Places, Unknown};
 use crate::search::live::plan::Place;
 use crate::search::live::runner::Runner;
@@ -19,6 +19,9 @@ const RANDOM_EPISODES: u32 = 20;
 /// The number of [steps](work) that the long wait at the end of a series may use even if that is more
 /// than half of the steps of the series.
 const FINAL_STEPS_MIN: u64 = 1_000;
+
+/// The approximate number of times that the timers of idle workers fire in a simulated day.
+const ROUNDS_PER_DAY: u64 = 40;
 
 /// The counts of [spent steps](work::spent) after which a sweep begins no further episode.
 #[derive(Clone, Copy)]
@@ -34,7 +37,6 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// # Errors
     /// Returns the failure or the reason of the first episode that fails or cannot finish.
     pub(crate) fn run_episodes(&mut self) -> Result<(), Halt> {
-        self.profile.begin_series();
         let result = self.play_all();
         if self.series.is_sweep() && matches!(result, Err(Halt::Unknown(Unknown::OutOfBudget))) {
             self.note_missing_solos();
@@ -72,9 +74,10 @@ impl<R: Runner> SeriesRun<'_, R> {
             return self.continue_sweep(kind, end);
         }
         let mut end = end;
+        let mut has_held_workers = false;
         if is_first && self.has_producer() {
             let before = work::spent();
-            self.hold_workers()?;
+            has_held_workers = self.hold_workers()?;
             end = end.saturating_add(work::spent() - before);
             let plan = self.catalog.batch();
             self.play(plan)?;
@@ -87,6 +90,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         }
         if series.fault.is_none() && has_contract {
             self.race_for_jobs(series.steps / 2)?;
+        }
+        if has_held_workers {
+            self.profile.has_competition.set(true);
         }
         if self.has_producer() {
             self.play_longest()?;
@@ -120,7 +126,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let tally = &mut self.judge.tally;
         tally.places.clone_from(&habits.places);
         tally.handlers.extend(&habits.handlers);
-        self.catalog.idle_round = habits.idle_round;
+        self.catalog.adapt_pace(&habits.places, habits.idle_round);
         Ok(())
     }
 
@@ -140,8 +146,9 @@ impl<R: Runner> SeriesRun<'_, R> {
     }
 
     /// Plays a [hold](crate::search::live::catalog::Catalog::hold) for each place on the path of a job. These
-    /// are the core points of the row without a fault, so the steps of the series do not limit them.
-    fn hold_workers(&mut self) -> Result<(), Halt> {
+    /// are the core points of the row without a fault, so the steps of the series do not limit them. Returns
+    /// whether all of them could be judged.
+    fn hold_workers(&mut self) -> Result<bool, Halt> {
         let habits = self.profile.habits.get();
         let places = habits.map_or(&[][..], |habits| &habits.path.places);
         if !places.is_empty() && self.judge.roster().workers.len() > 1 {
@@ -150,12 +157,11 @@ impl<R: Runner> SeriesRun<'_, R> {
             for place in places {
                 // An episode that cannot be judged is not counted, and gets a second attempt.
                 if !(self.hold_at(*place)? || self.hold_at(*place)?) {
-                    return Ok(());
+                    return Ok(false);
                 }
             }
         }
-        self.profile.has_held_workers.set(true);
-        Ok(())
+        Ok(true)
     }
 
     /// Plays the hold at `place`, and returns whether its episode has passed.
@@ -171,9 +177,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let mut plan = self.catalog.settling_for(1, FINAL_SETTLING);
         plan.settling.ends_at_repetition = series.is_sweep();
         // A whole day of a busy worker would leave no steps for the later kinds of faults.
-        let steps_max =
-            FINAL_STEPS_MIN.clamp(series.steps / 2, series.steps.max(series.core_steps));
-        plan.settling.steps_max = series.fault.map(|_| steps_max);
+        plan.settling.steps_max = series.fault.map(|_| self.longest_steps_max());
         self.play(plan)
     }
 
@@ -193,91 +197,105 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// Begins or continues the sweep of `kind`, and keeps what remains of it for a later series.
     fn continue_sweep(&mut self, kind: FaultKind, end: u64) -> Result<(), Halt> {
         let earlier = self.profile.sweeps.borrow_mut().remove(&kind);
-        let mut sweep = earlier.unwrap_or_else(|| {
-            let longest = max_length(kind, self.judge.bounds());
-            let places = &self.judge.tally.places;
-            let mut sweep = Sweep::new(kind, places, longest, self.has_producer());
-            if let Some(habits) = self.profile.habits.get() {
-                sweep.follow(&habits.path);
-            }
-            sweep
-        });
+        let mut sweep = earlier.unwrap_or_else(|| self.plan_sweep(kind));
         let result = self.play_sweep(&mut sweep, kind, end);
+        let row = self.judge.tally.faults.row(Some(kind));
+        (row.points_hit, row.points) = sweep.coverage();
         self.profile.sweeps.borrow_mut().insert(kind, sweep);
         result?;
         self.test_workers_alone()
     }
 
-    /// Injects the faults of `sweep`, and plays the longest episode. The late starts and the failing queries
-    /// follow that episode, because each of them ends the current run.
+    fn plan_sweep(&self, kind: FaultKind) -> Sweep {
+        let bounds = self.judge.bounds();
+        let places = &self.judge.tally.places;
+        let mut sweep = Sweep::new(kind, places, max_length(kind, bounds), self.has_producer());
+        // Only workers that get their jobs from a producer have habits.
+        if let Some(habits) = self.profile.habits.get() {
+            if let Some(place) = self.place_for_late_start() {
+                sweep.add_late_starts(kind, place, bounds);
+            }
+            sweep.add_failing_queries(kind, places);
+            sweep.follow(&habits.path);
+        }
+        sweep
+    }
+
+    /// Goes through the [parts](Part) of `sweep`, and plays the longest episode after the first of them.
     fn play_sweep(&mut self, sweep: &mut Sweep, kind: FaultKind, end: u64) -> Result<(), Halt> {
         let extra_steps = self.series.core_steps.saturating_sub(self.series.steps);
         let mut ends = Ends {
             core: end.saturating_add(extra_steps),
             others: end,
         };
-        self.sweep_by_priority(sweep, kind, ends)?;
-        if !self.has_producer() {
-            return Ok(());
-        }
-        let before = work::spent();
-        let longest = self.play_longest();
-        sweep.has_repetition |= self.judge.tally.faults.row(Some(kind)).repetition.is_some();
-        if sweep.core_episodes() > 0 || sweep.has_new_runs {
-            return longest;
-        }
-        // These are planned even if the check cannot go on, so that their points count as missing.
-        sweep.has_new_runs = true;
-        sweep.defer_other_points();
-        if let Some(place) = self
-            .place_for_late_start()
-            .filter(|_| !sweep.has_repetition)
+        sweep.select(Part::Main);
+        // A series that continues a sweep begins with the core points, which may all be in later parts.
+        if sweep.played() == 0
+            || sweep.core_episodes() == 0
+            || sweep.upcoming().is_some_and(|it| sweep.is_core(&it))
         {
-            sweep.add_late_starts(kind, place, self.judge.bounds());
+            self.sweep(sweep, kind, ends)?;
+            if !self.has_producer() {
+                return Ok(());
+            }
+            let before = work::spent();
+            let longest = self.play_longest();
+            // A late start could only show a repetition once more.
+            if self.judge.tally.faults.row(Some(kind)).repetition.is_some() {
+                sweep.skip_late_starts();
+            }
+            longest?;
+            // The core points keep no steps for the longest episode.
+            ends.core = ends.core.saturating_add(work::spent() - before);
         }
-        // The longest episode has a limit of its own.
-        for end in [&mut ends.core, &mut ends.others] {
-            *end = end.saturating_add(work::spent() - before);
-        }
-        let late_starts = longest.and_then(|()| self.sweep(sweep, kind, ends.core));
-        sweep.add_failing_queries(kind, &self.judge.tally.places);
-        late_starts?;
-        if sweep.upcoming().is_some() && self.is_affordable(sweep, ends) {
+        sweep.select(Part::LateStarts);
+        self.sweep(sweep, kind, ends)?;
+        sweep.select(Part::FailingQueries);
+        if self.may_begin(sweep, kind, ends) {
             self.test_workers_alone()?;
             self.keep_repetition()?;
-            self.sweep_by_priority(sweep, kind, ends)?;
+            self.sweep(sweep, kind, ends)?;
         }
         Ok(())
     }
 
-    /// Injects the faults of `sweep` at the core points, and then the others if that is affordable.
-    fn sweep_by_priority(
-        &mut self,
-        sweep: &mut Sweep,
-        kind: FaultKind,
-        ends: Ends,
-    ) -> Result<(), Halt> {
-        sweep.defer_other_points();
-        self.sweep(sweep, kind, ends.core)?;
-        if sweep.core_episodes() == 0
-            && (self.series.extent == Extent::AllPoints || self.is_affordable(sweep, ends))
-        {
-            sweep.resume();
-            self.sweep(sweep, kind, ends.others)?;
+    /// Returns whether `sweep`, whose faults are of `kind`, has an upcoming one for which the series has the steps.
+    /// A series goes on in any case until one of its faults has struck.
+    fn may_begin(&mut self, sweep: &Sweep, kind: FaultKind, ends: Ends) -> bool {
+        let has_struck = self.judge.tally.faults.row(Some(kind)).is_checked();
+        let spent = work::spent();
+        let cost = |episodes| episodes * sweep.steps_per_episode();
+        match sweep.upcoming() {
+            None => false,
+            Some(_) if !has_struck => true,
+            Some(aimed) if sweep.is_core(&aimed) => spent < ends.core,
+            // Other points must leave steps for the core points of later parts, and for the longest episode, since
+            // any excess is missing from the last kinds of faults. To finish the sweep saves a later series.
+            Some(_) => {
+                let longest = if sweep.part() == Part::Main {
+                    self.longest_estimate()
+                } else {
+                    0
+                };
+                let reserve = cost(sweep.core_episodes()) + longest;
+                spent + reserve.min(cost(sweep.episodes())) < ends.others
+            }
         }
-        Ok(())
     }
 
-    /// Returns whether the series has the steps to go on with `sweep`. A series for the core points goes
-    /// beyond them only if it can finish the sweep, since other kinds of faults may still lack theirs.
-    fn is_affordable(&self, sweep: &Sweep, ends: Ends) -> bool {
-        if sweep.core_episodes() > 0 {
-            work::spent() < ends.core
-        } else if self.series.extent == Extent::CorePoints {
-            work::spent() + sweep.episodes() * sweep.steps_per_episode() <= ends.others
-        } else {
-            work::spent() < ends.others
-        }
+    /// Returns the number of steps after which the wait of the [longest episode](Self::play_longest) is cut short.
+    fn longest_steps_max(&self) -> u64 {
+        let Series {
+            steps, core_steps, ..
+        } = self.series;
+        FINAL_STEPS_MIN.clamp(steps / 2, steps.max(core_steps))
+    }
+
+    /// Estimates the steps of the [longest episode](Self::play_longest) after the faults of a sweep.
+    fn longest_estimate(&self) -> u64 {
+        let idle_round = self.profile.habits.get().map_or(0, |it| it.idle_round);
+        self.longest_steps_max()
+            .min(ROUNDS_PER_DAY * idle_round as u64)
     }
 
     /// Returns the acknowledgment of a job, if the contract is checked, and the program has a second instance
@@ -288,18 +306,16 @@ impl<R: Runner> SeriesRun<'_, R> {
         (roster.has_contract && roster.instances(place.program).count() > 1).then_some(place)
     }
 
-    /// Injects the remaining faults of `sweep`, which are of `kind`. Once one has struck, no episode
-    /// begins after the count of steps has reached `end`.
-    fn sweep(&mut self, sweep: &mut Sweep, kind: FaultKind, end: u64) -> Result<(), Halt> {
-        let mut result = Ok(());
-        while let Some(aimed) = sweep.upcoming()
-            && result.is_ok()
-            && (work::spent() < end || !self.judge.tally.faults.row(Some(kind)).is_checked())
+    /// Injects the faults in the selected part of `sweep`, which are of `kind`, for as long as it has the steps.
+    fn sweep(&mut self, sweep: &mut Sweep, kind: FaultKind, ends: Ends) -> Result<(), Halt> {
+        while self.may_begin(sweep, kind, ends)
+            && let Some(aimed) = sweep.upcoming()
         {
-            let plan = self.catalog.faulty(sweep.jobs_for(aimed), aimed);
+            let mut plan = self.catalog.faulty(sweep.jobs_for(aimed), aimed);
+            plan.cost_max = self.series.episode_steps;
             let has_late_start = plan.has_late_start();
             let start = work::spent();
-            result = self.play(plan);
+            let mut result = self.play(plan);
             if result.is_ok() && self.judge.has_doubtful_recovery() {
                 result = Err(Halt::Stopped(format!(
                     "a job may be stuck after {}: it went on only after Rowlock had delayed \
@@ -319,9 +335,8 @@ impl<R: Runner> SeriesRun<'_, R> {
                 result = result.and_then(|()| self.test_workers_alone());
             }
             sweep.record_cost(work::spent() - start);
+            result?;
         }
-        let row = self.judge.tally.faults.row(Some(kind));
-        (row.points_hit, row.points) = sweep.coverage();
-        result
+        Ok(())
     }
 }

@@ -33,10 +33,14 @@ pub struct Series {
     pub steps: u64,
     /// Like `steps`, for the episodes at the [core points](Extent::CorePoints), which may get more.
     pub core_steps: u64,
+    /// The number of steps after which an episode of a sweep is given up, unless a job may be lost. Its point
+    /// is then unknown.
+    pub episode_steps: Option<u64>,
     /// The number of steps that remain of the budget of the check. The backlogs take their share from it.
     pub budget_left: u64,
-    /// The number of steps that may be used to shrink a counterexample.
-    pub shrinking_steps: u64,
+    /// The number of steps for which an episode continues after the allowance has run out, if one of its jobs is
+    /// unfinished. Without them, the check could only say that this job may have been lost.
+    pub grace_steps: u64,
 }
 
 /// The episodes of a [`Series`].
@@ -45,7 +49,7 @@ pub enum Extent {
     /// Only those that make the [`WorkerProfile`]. Otherwise the first series begins with them.
     Profile,
     /// The faults at the claim, the handler and the acknowledgment of a job that earlier series have left.
-    /// If all other faults then fit into the steps of the series, it injects those too, which saves a later series.
+    /// If the series has steps left after those, it continues with the other points.
     CorePoints,
     /// The faults at all writes and events that earlier series have left. Without a fault, the series has the
     /// holds, some random episodes, the races and the backlogs.

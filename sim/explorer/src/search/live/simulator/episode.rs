@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::ops::Range;
 
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::client_action::ClientAction;
@@ -38,10 +39,29 @@ struct Round {
     yielding: Vec<Choice>,
 }
 
+/// The steps of the budget that count toward the [limit](crate::search::live::plan::Plan::cost_max) of an episode.
+#[derive(Default)]
+struct Cost {
+    steps: u64,
+    /// The count of [spent steps](work::spent) at the last update, if the steps since then count.
+    since: Option<u64>,
+}
+
+impl Cost {
+    /// Adds the steps since the last update. `is_counting` says whether those until the next one count.
+    fn update(&mut self, is_counting: bool) {
+        self.steps += self.since.map_or(0, |since| work::spent() - since);
+        self.since = is_counting.then(work::spent);
+    }
+}
+
 impl Episode<'_> {
-    /// Runs the episode for at most `steps_max` steps, and returns why it has ended.
-    pub(super) fn run(mut self, steps_max: usize) -> Result<Infallible, Stop> {
+    /// Runs the episode for at most `steps_max` steps, and returns why it has ended. While the count of
+    /// [spent steps](work::spent) is in the range `grace`, an episode that [awaits a job](Self::awaits_job)
+    /// continues although the budget has run out.
+    pub(super) fn run(mut self, steps_max: usize, grace: &Range<u64>) -> Result<Infallible, Stop> {
         let first = self.steps();
+        let mut cost = Cost::default();
         self.record(Record::Began(Box::new(self.plan.clone())));
         self.schedule_starts();
         self.fire_all(Trigger::Now, None)?;
@@ -63,8 +83,13 @@ impl Episode<'_> {
             if let Some(worker) = self.summary().episode.first_handler {
                 self.fire_all(Trigger::JobHandled, Some(Target::waiting(worker)))?;
             }
-            if work::is_exhausted() {
+            let awaits_job = self.awaits_job();
+            if work::is_exhausted() && !(awaits_job && grace.contains(&work::spent())) {
                 return Err(Stop::End(Ending::OutOfBudget));
+            }
+            cost.update(!awaits_job && !self.summary().own_faults().is_empty());
+            if self.plan.cost_max.is_some_and(|limit| cost.steps > limit) {
+                break;
             }
             if self.delay.is_some_and(|delay| delay.until() <= self.now()) {
                 self.end_delay();
@@ -111,6 +136,12 @@ impl Episode<'_> {
             }
         }
         Err(Stop::End(Ending::TooLong))
+    }
+
+    /// Returns whether a job is unfinished, although nothing keeps the workers from taking it. The rest of the
+    /// episode then decides whether that job is lost.
+    fn awaits_job(&self) -> bool {
+        self.summary().episode.unmet.is_some() && !self.summary().has_lasting_fault()
     }
 
     /// Returns the steps that can be taken now.

@@ -18,12 +18,14 @@ mod state;
 mod statements;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::verdict::Violation;
+use rowlock_model::work;
 
 use self::state::{Episode, Run, Stop, entry, job_step};
 pub(crate) use self::statements::Statements;
@@ -50,6 +52,8 @@ pub(crate) struct Simulator<'a> {
     pub(crate) statements: Statements,
     /// The greatest number of steps in one episode.
     steps_max: usize,
+    /// The counts of [spent steps](work::spent) beyond the budget at which an episode still waits for a job.
+    grace: Range<u64>,
     /// The undo mark of the state before any program has started.
     initial: GlobalMark,
     /// The number of nodes that each trie of recorded behavior had then.
@@ -60,14 +64,21 @@ pub(crate) struct Simulator<'a> {
 }
 
 impl<'a> Simulator<'a> {
-    /// Prepares an exploration in which no program has started.
-    pub(crate) fn new(exploration: &'a mut ActiveExploration, steps_max: usize) -> Simulator<'a> {
+    /// Prepares an exploration in which no program has started. The episodes may use the steps of the thread's
+    /// current allowance, and [`grace_steps`](crate::Series::grace_steps) more.
+    pub(crate) fn new(
+        exploration: &'a mut ActiveExploration,
+        steps_max: usize,
+        grace_steps: u64,
+    ) -> Simulator<'a> {
+        let end = work::spent().saturating_add(work::left());
         let global = &mut exploration.global;
         // The history lists the rows that each transaction has changed.
         global.config.trace_level = TraceLevel::Rows;
         Simulator {
             statements: Statements::default(),
             steps_max,
+            grace: end..end.saturating_add(grace_steps),
             initial: global.mark(),
             trie_sizes: global.tries.iter().map(|trie| trie.len()).collect(),
             producer: (0..global.state.processes.len()).find(|at| job_step(global, *at).is_some()),
@@ -160,7 +171,8 @@ impl Runner for Simulator<'_> {
     fn run_episode(&mut self, plan: &Plan, judge: &mut Judge) -> Result<(), ExploreError> {
         let ActiveExploration { global, checks, .. } = &mut *self.exploration;
         let lasting = (&mut self.run, &mut self.statements);
-        let Err(stop) = Episode::new((global, checks), lasting, judge, plan).run(self.steps_max);
+        let Err(stop) =
+            Episode::new((global, checks), lasting, judge, plan).run(self.steps_max, &self.grace);
         self.end(stop, judge)
     }
 
