@@ -170,15 +170,6 @@ impl<'a> Simulator<'a> {
     }
 }
 
-/// Returns whether the violation in `found` ends the check of `case`, so that the report with its verdict
-/// follows at once. After a violation in an episode, only the table of a job queue is completed, and only
-/// if that violation needs a fault.
-fn ends_check(case: &Case, found: &Exploration) -> bool {
-    let mut rows = found.faults.rows.iter();
-    let needs_fault = rows.any(|row| row.violated.is_some() && row.fault.is_some());
-    found.scope.live.is_some() && !(needs_fault && case.has_contract())
-}
-
 impl Listener for Simulator<'_> {
     fn stage(&self, stage: Stage) {
         self.context.progress.stage(Some(stage));
@@ -196,7 +187,6 @@ impl Listener for Simulator<'_> {
         if let Verdict::Violated(violation) = &found.verdict
             && violation.property != rowlock_model::Guarantee::NoRace
             && selected.case.expect == Expectation::Holds
-            && !ends_check(selected.case, &found)
             && !self.has_reported.replace(true)
         {
             remember_secrets(selected, &found);
@@ -629,27 +619,5 @@ impl Trials for SimulatorTrials<'_> {
             }
             self.loaded = None;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rowlock_model::Property;
-    use rowlock_model::fault::FaultKind;
-
-    use super::*;
-    use crate::simulation::live::tests::{case, series, violated};
-
-    #[test]
-    fn only_the_table_of_a_queue_is_completed_after_a_violation_with_a_fault() {
-        let ends = |keys, fault| {
-            let mut found = series(violated()).found().unwrap().clone();
-            found.faults.row(fault).violated = Some(Property::Failed);
-            ends_check(&case(keys), &found)
-        };
-        let queue = "enqueue = 'SELECT 1'\nhandled = '{n}'";
-        assert!(!ends(queue, Some(FaultKind::Crash)));
-        assert!(ends(queue, None));
-        assert!(ends("enqueue = 'SELECT 1'", Some(FaultKind::Crash)));
     }
 }

@@ -191,8 +191,8 @@ impl Checker<'_> {
 }
 
 /// Returns whether the changes that Rowlock can try, such as a lock or a higher isolation level, fit the
-/// kind of `violation`. They keep processes from interfering with each other. That neither brings back a
-/// lost job, nor releases a leaked lock, nor keeps a lease from expiring.
+/// kind of `violation`. They keep processes from interfering with each other. That seldom brings back a
+/// lost job, and neither releases a leaked lock nor keeps a lease from expiring.
 fn may_be_fixed_by_trial(violation: &Violation) -> bool {
     let property = &violation.property;
     let pattern = violation

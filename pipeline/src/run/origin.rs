@@ -132,7 +132,7 @@ pub(super) fn note_on_missing_lines(
     let can_help =
         case.has_programs() && !case.has_programs_on_sqlite() && config.origin != Origin::RustTest;
     (has_looked && can_help && violation.stacks.is_empty()).then(|| {
-        "there are no source lines, because Rowlock could not read the call stacks of this program; to \
+        "this program has no source lines, because Rowlock could not read its call stacks; to \
          get them, add a comment such as /*file='app/jobs.rb:12'*/ to each SQL statement"
             .to_owned()
     })

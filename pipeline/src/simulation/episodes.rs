@@ -220,8 +220,11 @@ impl<'a> Episodes<'a> {
         });
         let profile = std::mem::take(&mut finished.profile);
         self.profile.adopt(series.fault, profile);
-        self.listener.interim(&finished.attempt);
         self.finished.push(finished);
+        // Otherwise the report with the verdict follows at once.
+        if let Some(last) = self.finished.last().filter(|_| self.may_continue()) {
+            self.listener.interim(&last.attempt);
+        }
         if let Some(Some(thread)) = self.second_thread.get().filter(|_| self.are_decisive()) {
             thread.omit_shrinking();
         }

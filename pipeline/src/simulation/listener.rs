@@ -19,7 +19,8 @@ pub(crate) trait Listener {
     /// Is called before each search and each series of episodes.
     fn stage(&self, _stage: Stage) {}
 
-    /// Is called with the result of each series of episodes, and with that of the search before them.
+    /// Is called with the result of the search before episodes follow it, and with that of each series of
+    /// episodes that does not end the check.
     fn interim(&self, _result: &Attempt) {}
 }
 

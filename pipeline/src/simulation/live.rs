@@ -606,7 +606,7 @@ fn vacuity(
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+pub(super) mod tests {
     use rowlock_explorer::Extent;
     use rowlock_model::fault::FaultKind;
     use rowlock_model::live::LiveScope;
@@ -618,14 +618,14 @@ pub(crate) mod tests {
     const NEVER: &str = "never = [{ name = 'p', sql = 'SELECT 1' }]";
 
     /// Returns a case of two workers, with these further keys of a scenario file.
-    pub(crate) fn case(keys: &str) -> Case {
+    pub(in crate::simulation) fn case(keys: &str) -> Case {
         let start = "title = 't'\ndatabases = ['postgres']\n\
                      process = [{ name = 'worker', count = 2, command = ['true'] }]";
         let source = Source::new("test.toml", format!("{start}\n{keys}"));
         Scenario::parse(source).unwrap().cases[0].clone()
     }
 
-    pub(crate) fn violated() -> Verdict {
+    pub(in crate::simulation) fn violated() -> Verdict {
         let violation = serde_json::json!({
             "property": rowlock_model::Property::Failed,
             "detail": "",
@@ -637,7 +637,7 @@ pub(crate) mod tests {
     }
 
     /// Returns the result of a series of episodes that has this verdict.
-    pub(crate) fn series(verdict: Verdict) -> Attempt {
+    pub(in crate::simulation) fn series(verdict: Verdict) -> Attempt {
         let mut found = Exploration::new(verdict, Scope::default());
         found.scope.live = Some(LiveScope::default());
         CaseOutcome::Done(found, Vec::new()).into()

@@ -219,7 +219,7 @@ fn a_batch_without_a_limit_is_tested_once_with_a_hundred_jobs() {
     let report = worker.check().faults("none").budget(20_000).run();
     report
         .assert_passes("none: once")
-        .assert_says("batches of jobs were tried at full size only without a fault")
+        .assert_says("batches were tried only without a fault, and with at most 100 jobs")
         .assert_says_if_verbose("reads or changes more than 100 rows");
     assert_eq!(
         report

@@ -34,9 +34,9 @@ const SHORT_LIVED_MAX: usize = 1_024;
 struct ChangedFiles {
     /// The first such file.
     shared: Option<PathBuf>,
-    /// The files that an instance has created and removed again without waiting in between, each with the
-    /// random seed of that instance. No other instance can find such a file unless it uses the same name.
-    /// The C library creates a semaphore in this way, under a random name.
+    /// The [temporary](is_temporary) files that an instance has created and removed again without waiting in
+    /// between, each with the random seed of that instance. No other instance finds such a file unless it uses the
+    /// same name. The C library creates a semaphore in this way, under a random name.
     short_lived: BTreeMap<PathBuf, Option<u64>>,
 }
 
@@ -48,13 +48,22 @@ impl ChangedFiles {
                 continue;
             }
             let earlier = self.short_lived.get(&path);
-            if change != FileChange::Undone || earlier.is_some_and(|other| *other != seed) {
+            let is_short_lived = change == FileChange::Undone && is_temporary(&path);
+            if !is_short_lived || earlier.is_some_and(|other| *other != seed) {
                 self.shared = Some(path);
             } else if self.short_lived.len() < SHORT_LIVED_MAX {
                 self.short_lived.insert(path, seed);
             }
         }
     }
+}
+
+/// Returns whether `path` is directly in a directory that all programs of a system use for temporary files. A
+/// program may list any other directory in order to find the files of its peers, and the supervisor does not see that.
+fn is_temporary(path: &Path) -> bool {
+    let directories = ["/dev/shm".into(), "/tmp".into(), std::env::temp_dir()];
+    let mut directories = directories.iter().map(PathBuf::as_path);
+    directories.any(|directory| path.parent() == Some(directory))
 }
 
 /// Returns whether `path` is in the directory in which each JVM keeps its own performance counters, such
@@ -190,9 +199,15 @@ mod tests {
     #[test]
     fn a_file_that_exists_during_a_wait_is_shared() {
         for change in [Created, Modified] {
-            let changes = [("/app/lock", change, 1), ("/app/lock", Undone, 1)];
-            assert_eq!(shared(&changes), Some("/app/lock".into()));
+            let changes = [("/tmp/lock", change, 1), ("/tmp/lock", Undone, 1)];
+            assert_eq!(shared(&changes), Some("/tmp/lock".into()));
         }
+    }
+
+    #[test]
+    fn a_short_lived_file_is_shared_if_a_peer_may_list_its_directory() {
+        let path = "/tmp/running/5f0c";
+        assert_eq!(shared(&[(path, Undone, 1)]), Some(path.into()));
     }
 
     #[test]

@@ -20,7 +20,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use rowlock_model::fault::FaultKind;
 use rowlock_model::note::{Note, Placement};
 
 use super::sweep::BATCH_JOBS;
@@ -154,8 +153,9 @@ pub(crate) fn batch_caveat(notes: &[Note]) -> Option<Note> {
         .iter()
         .any(|note| note.placement == Placement::Background);
     has_batch.then(|| {
-        Note::coverage("batches of jobs were tried at full size only without a fault; -v says more")
-            .under_row(Some(FaultKind::Delay))
+        let text =
+            format!("batches were tried only without a fault, and with at most {BATCH_MAX} jobs");
+        Note::coverage(text).under_row(None)
     })
 }
 

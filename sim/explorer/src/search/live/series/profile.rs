@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::fault::{FaultKind, FaultTable, RowNote};
 use rowlock_model::live::rough_duration_text;
-use rowlock_model::note::Note;
+use rowlock_model::note::{Note, Setting};
 
 use crate::search::live::catalog::job_path::JobPath;
 use crate::search::live::catalog::sweep::Sweep;
@@ -127,15 +127,16 @@ impl WorkerProfile {
         let mut periods = SECONDS.into_iter();
         let reached = periods.find(|seconds| seconds * SECOND <= idle_micros);
         let reached = reached.unwrap_or_default();
-        let note = Note::coverage(format!(
+        let text = format!(
             "deadlines more than {} after the last job may not have been reached",
             rough_duration_text(reached.unsigned_abs() * 1_000)
-        ));
+        );
         // No check waits much longer than a day, so that limit says nothing about these workers.
         Some(if reached == SECONDS[0] {
-            note.in_background()
+            Note::coverage(text).in_background()
         } else {
-            note
+            Note::coverage(text + "; a larger budget or a greater ")
+                .setting(Setting::MaxDelay, " lets more time pass")
         })
     }
 }
