@@ -541,3 +541,28 @@ fn a_violation_after_skipped_time_is_not_reported() {
         .assert_passes("none: once")
         .assert_says("possibly only because Rowlock had delayed the workers' timers");
 }
+
+/// A task releases abandoned jobs at each full hour. Like that of node-cron, it skips a time that it has missed.
+#[test]
+fn a_scheduler_that_skips_missed_times_still_recovers_a_job() {
+    const HOUR: i64 = 3_600_000_000;
+    async fn release_hourly(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            let due = (process.wall_clock() / HOUR + 1) * HOUR;
+            sleep(&process, (due - process.wall_clock()) as f64 / 1e6).await;
+            if process.wall_clock() - due <= 1_000_000 {
+                run(db, "UPDATE job SET owner = NULL WHERE due <= now()").await?;
+            }
+        }
+    }
+    let check = queue().workers(|process| {
+        process.spawn(release_hourly(process.clone()));
+        let assignments = "owner = 'worker', due = now() + interval '10 minutes'";
+        let mut worker = Poller::new(claim(assignments, "owner IS NULL", 1));
+        worker.idle = Idle::Sleep(1.0);
+        worker.main(process)
+    });
+    let report = check.sweep(Crash).run();
+    report.assert_passes("none: once; crash: twice");
+}

@@ -229,6 +229,17 @@ fn lateness(quiet: i64, silent_timers: u32) -> i64 {
     for_quiet.max(for_silence)
 }
 
+/// Returns the first time from `time` on that is just after a full hour on the wall clock.
+///
+/// Timers that are late never carry the clock beyond that time. A scheduler in the manner of cron may skip a task
+/// whose time it has missed by a second, and would otherwise never run the task that recovers a job. Nearly all
+/// schedules include a full hour.
+fn full_hour(time: i64) -> i64 {
+    // The timer of such a task is due a little after the hour, because its program has read the clock earlier.
+    const MARGIN: i64 = SECOND / 2;
+    time + (MARGIN - time).rem_euclid(HOUR)
+}
+
 impl Pace {
     /// Follows an entry, which `summary` already includes.
     pub(crate) fn observe(&mut self, entry: &Entry, summary: &Summary) {
@@ -619,7 +630,10 @@ impl Pace {
             .iter()
             .map(|(_, due)| *due)
             .filter(|due| *due <= latest);
-        Some((first, gathered.fold(earliest, i64::max)))
+        let at = gathered.fold(earliest, i64::max);
+        // A fault or a job that is still to come decides for itself how far the clock advances.
+        let hour = situation.scheduled.is_none().then(|| full_hour(first));
+        Some((first, hour.map_or(at, |hour| at.min(hour))))
     }
 }
 
