@@ -5,8 +5,8 @@
 //! a fixed number of steps. Unlike a limit in seconds, a budget in steps gives the same result on a
 //! fast and on a slow machine.
 //!
-//! The count belongs to the current thread, because one thread drives all programs of a check. A
-//! limit interrupts nothing: a search asks [`is_exhausted`] wherever it can stop and resume.
+//! The count belongs to the current thread, because one thread drives all programs of a search.
+//! A limit interrupts nothing: a search asks [`is_exhausted`] wherever it can stop and resume.
 
 use std::cell::Cell;
 use std::fmt;

@@ -15,7 +15,7 @@ use std::cell::OnceCell;
 use rowlock_engine::interrupt;
 use rowlock_explorer::{Extent, OnProgress, Remainder, Series, WorkerProfile};
 use rowlock_model::fault::{FaultKind, RowNote};
-use rowlock_model::work::{self, Budget, StageCost};
+use rowlock_model::work::{Budget, StageCost};
 use rowlock_scenarios::{Case, Scenario};
 
 use super::ExploreOptions;
@@ -198,7 +198,7 @@ impl<'a> Episodes<'a> {
         let ahead = second_thread.and_then(|it| it.take(series.number, limits, self.listener));
         let mut finished = match ahead {
             Some(finished) => {
-                work::charge(finished.used);
+                meter.charge_second_thread(finished.used);
                 finished
             }
             None => runner.run(self.task(series, meter), on_progress, &|used| {
@@ -235,7 +235,7 @@ impl<'a> Episodes<'a> {
         let (Ok(runner), [_, ..]) = (&self.runner, all) else {
             return;
         };
-        let start = || SecondThread::start(runner, self.case, &self.options);
+        let start = || SecondThread::start(runner, self.case, &self.options, &meter.second_gauge);
         if let Some(thread) = self.second_thread.get_or_init(start) {
             thread.offer(all.iter().map(|series| self.task(*series, meter)));
         }

@@ -32,8 +32,8 @@ impl Listener for () {}
 pub struct Stage {
     pub(super) activity: String,
     budget: Budget,
-    /// The steps that the check has used.
-    used: Gauge,
+    /// The steps that the threads of the stage have used.
+    used: Vec<Gauge>,
     /// The steps that the check had used when `budget` began to count.
     earlier: u64,
     /// The number of used steps at which the stage ends at the latest.
@@ -86,7 +86,7 @@ impl Stage {
         Stage {
             activity: "shortening the counterexample".to_owned(),
             budget: Budget::Steps(steps),
-            used: gauge.clone(),
+            used: vec![gauge.clone()],
             earlier,
             limit: earlier + steps,
             extension: None,
@@ -102,7 +102,7 @@ impl Stage {
         Stage {
             activity,
             budget: meter.budget,
-            used: meter.gauge.clone(),
+            used: vec![meter.gauge.clone(), meter.second_gauge.clone()],
             earlier: 0,
             limit: with_overdraft(meter.budget),
             extension: None,
@@ -113,7 +113,7 @@ impl Stage {
 impl fmt::Display for Stage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let activity = &self.activity;
-        let used = self.used.steps();
+        let used: u64 = self.used.iter().map(Gauge::steps).sum();
         match self.budget.steps() {
             Some(all) if used - self.earlier <= all => write!(
                 f,

@@ -22,8 +22,10 @@ pub(crate) struct Meter {
     stages: RefCell<Vec<StageCost>>,
     /// An allowance that never runs out. What is missing from it is what the check has used.
     _all: (Allowance, Attachment),
-    /// The steps that the check has used, for the display of progress.
+    /// The steps that this thread has used, for the display of progress.
     pub(super) gauge: Gauge,
+    /// The same for the [second thread](super::second_thread).
+    pub(super) second_gauge: Gauge,
 }
 
 impl Meter {
@@ -36,11 +38,18 @@ impl Meter {
             stages: RefCell::default(),
             _all: (Allowance::extra(ENDLESS), gauge.attach()),
             gauge,
+            second_gauge: Gauge::default(),
         }
     }
 
     pub(crate) fn used(&self) -> u64 {
         ENDLESS - work::left()
+    }
+
+    /// Adds `steps` that the second thread has used, and that its gauge has already counted.
+    pub(super) fn charge_second_thread(&self, steps: u64) {
+        let _uncounted = Gauge::default().attach();
+        work::charge(steps);
     }
 
     /// Returns the steps that remain of the budget.

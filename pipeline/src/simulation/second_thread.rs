@@ -135,12 +135,13 @@ fn are_isolated(case: &Case, options: &ExploreOptions) -> bool {
 }
 
 impl SecondThread {
-    /// Starts a thread for the series of `case`, which `runner` runs on this one. Returns `None` if no core
+    /// Starts a thread for the series of `case`, which `runner` runs on this one. `gauge` counts its steps. Returns `None` if no core
     /// is free, or if the series must run one after another.
     pub(super) fn start(
         runner: &Runner<'_>,
         case: &Case,
         options: &ExploreOptions,
+        gauge: &Gauge,
     ) -> Option<SecondThread> {
         // A simulated server cannot move between threads, so the second one repeats the setup. The
         // trial of a fix collects the errors of all runs, which would include those of discarded series.
@@ -150,10 +151,10 @@ impl SecondThread {
         let shared = Arc::<Shared>::default();
         let (sender, messages) = mpsc::channel();
         let inputs = (runner.scenario.clone(), case.clone(), options.clone());
-        let own = Arc::clone(&shared);
+        let (own, gauge) = (Arc::clone(&shared), gauge.clone());
         let handle = options.threads.spawn(move || {
             let (scenario, case, options) = &inputs;
-            serve(scenario, case, options, &own, &sender);
+            serve(scenario, case, options, &own, &sender, &gauge);
         })?;
         let thread = SecondThread {
             shared,
@@ -219,6 +220,7 @@ fn serve(
     options: &ExploreOptions,
     shared: &Arc<Shared>,
     sender: &Sender<Message>,
+    gauge: &Gauge,
 ) {
     let mut own_limits = options.limits.clone();
     if let Some(deadline) = options.programs.deadline {
@@ -232,7 +234,6 @@ fn serve(
     let Some(runner) = runner.filter(|runner| runner.is_repeatable) else {
         return;
     };
-    let gauge = Gauge::default();
     let _attached = gauge.attach();
     let mut result = sender.send(Message::Ready);
     while result.is_ok()
@@ -243,7 +244,7 @@ fn serve(
         let shrinking_steps = |used| {
             let steps = shared.limits_of(series).shrinking_after(used);
             if steps > 0 {
-                let _ = sender.send(Message::Shrinking(Stage::shrinking(&gauge, steps)));
+                let _ = sender.send(Message::Shrinking(Stage::shrinking(gauge, steps)));
             }
             steps
         };
