@@ -48,9 +48,14 @@ fn a_finding_shows_the_write_that_came_too_late() {
          report job :last handled; again",
     );
     let found = check(&["--at-most-once=job * handled"], &worker);
-    assert_reports(&found, 1, &["→ 1 affected", "→ 0 affected"]);
+    assert_reports(&found, 1, &["deletes a row of counter", "changes no row"]);
     assert_reports(&found, 1, &["Check then act", "affected no row"]);
-    assert_eq!(found.1.matches("→ 1 row (1)").count(), 2, "{}", found.1);
+    assert_eq!(
+        found.1.matches("and gets (n = 1)").count(),
+        2,
+        "{}",
+        found.1
+    );
 }
 
 #[test]

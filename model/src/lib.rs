@@ -26,6 +26,7 @@
 //! * [`comparisons`] records the outcomes of comparisons, from which the explorer learns deadlines.
 //! * [`call_stack`] is the place in a program from which it sent a statement.
 //! * [`cause`] says why a run violates its property, and [`observed`] what a real server has shown of it.
+//! * [`story`] lists the facts that a run of workers has recorded about one job.
 //! * [`rewrite`] decides how statements are changed in order to try a fix.
 //! * [`definition`] describes the views, routines, triggers and foreign keys of a database.
 //! * [`inspection`] describes the rows and locks of a server for display.
@@ -76,6 +77,7 @@ pub mod server_id;
 pub mod session;
 pub mod setup_script;
 pub mod sql_text;
+pub mod story;
 pub mod table_lock;
 pub mod value;
 pub mod verdict;

@@ -165,6 +165,9 @@ pub struct Violation {
     /// most similar to this one. Reports show them next to `answers`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub serial_answers: Vec<String>,
+    /// The recorded facts about the job that the violation concerns, if the run is one of workers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub story: Option<Box<crate::story::JobStory>>,
 }
 
 impl Violation {
@@ -589,6 +592,7 @@ pub(crate) mod tests {
             symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
+            story: None,
             answers: Vec::new(),
         }
     }

@@ -1,7 +1,6 @@
 //! Derives the verdict of a check of programs from its [table of faults](FaultTable), on every
 //! backend.
 
-use rowlock_model::Property;
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::scope::counted;
 
@@ -125,28 +124,6 @@ pub(crate) fn advice_on_unchecked(lead: &str, table: &FaultTable, bounds: &Bound
     )
 }
 
-/// Returns the advice to omit the faults that have violated the property `reported`, unless the runs
-/// without a fault have failed too. Some queues lose a job after a crash by design.
-///
-/// The advice keeps a fault that has violated another property, because the user has not seen that run.
-pub(crate) fn advice_on_violations(
-    table: &FaultTable,
-    reported: &Property,
-    bounds: &Bounds,
-) -> Option<Note> {
-    let is_reported = |row: &FaultRow| row.violated.as_ref() == Some(reported);
-    let failed = kinds(table, is_reported);
-    (table.rows.first()?.violated.is_none() && !failed.is_empty()).then(|| {
-        let lead = format!("if this is acceptable after {}, ", any_of(&failed));
-        // Episodes can inject every kind, so only the budget has left one of their rows unchecked.
-        let has_episodes = table.rows.iter().any(|row| row.episodes > 0);
-        let omitted = kinds(table, |row| {
-            is_reported(row) || !(row.violated.is_some() || row.is_checked() || has_episodes)
-        });
-        advice_to_omit(lead, &omitted, bounds)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use FaultKind::{Crash, Delay, Kill};
@@ -228,30 +205,6 @@ mod tests {
     }
 
     #[test]
-    fn an_unchecked_fault_is_advised_only_if_episodes_can_inject_it() {
-        let mut table = table(&[Delay]);
-        table.row(Some(Crash)).violated = Some(Property::Failed);
-        let note = advice_on_violations(&table, &Property::Failed, &all_faults()).unwrap();
-        assert!(note.to_string().contains("\"delay,drop=2,kill\""), "{note}");
-
-        for kind in [None, Some(Delay)] {
-            table.row(kind).episodes = 0;
-            table.row(kind).orders = Orders::All;
-        }
-        let note = advice_on_violations(&table, &Property::Failed, &all_faults()).unwrap();
-        assert!(note.to_string().contains("\"delay\""), "{note}");
-    }
-
-    #[test]
-    fn accepting_one_violation_does_not_hide_another() {
-        let mut table = table(&[Kill]);
-        table.row(Some(Delay)).violated = Some(Property::Failed);
-        table.row(Some(Crash)).violated = Some(Property::Stalled);
-        let note = advice_on_violations(&table, &Property::Failed, &all_faults()).unwrap();
-        assert!(note.to_string().contains("\"crash,drop=2,kill\""), "{note}");
-    }
-
-    #[test]
     fn a_fault_that_never_struck_rules_out_a_pass() {
         assert_eq!(shortfall(&table(&FaultKind::ALL), &all_faults()), None);
         let (verdict, note) = shortfall(&table(&[Delay, Kill]), &all_faults()).unwrap();
@@ -273,18 +226,5 @@ mod tests {
             "{verdict}"
         );
         assert_eq!(advice, None);
-    }
-
-    #[test]
-    fn fewer_faults_are_advised_only_if_the_runs_without_a_fault_pass() {
-        let mut table = table(&FaultKind::ALL);
-        table.row(Some(Crash)).violated = Some(Property::Failed);
-        let note = advice_on_violations(&table, &Property::Failed, &all_faults()).unwrap();
-        assert!(note.to_string().contains("\"delay,drop=2,kill\""), "{note}");
-        table.row(None).violated = Some(Property::Failed);
-        assert_eq!(
-            advice_on_violations(&table, &Property::Failed, &all_faults()),
-            None
-        );
     }
 }

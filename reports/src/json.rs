@@ -11,6 +11,7 @@ use rowlock_model::cause::ChangeKind;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::redact;
 use rowlock_model::schedule::{Choice, Event, Statement};
+use rowlock_model::story::JobStory;
 use rowlock_model::verdict::{Bounds, Exploration, Interleavings, Remainder, Verdict, Violation};
 use rowlock_model::{Outcome, ServerVersion, Value};
 use serde::Serialize;
@@ -162,6 +163,8 @@ pub(crate) struct ExplanationKeys<'a> {
     wrong_rows: &'a [WrongRows],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     serial_answers: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    story: Option<&'a JobStory>,
 }
 
 /// A pair of blamed statements, typically a read whose result went stale (`check`) and the write
@@ -261,6 +264,7 @@ impl<'a> ExplanationKeys<'a> {
             blame: Vec::from_iter(BlameView::all(violation).into_iter().map(BlameObject::new)),
             wrong_rows: &violation.wrong_rows,
             serial_answers: &violation.serial_answers,
+            story: violation.story.as_deref(),
         }
     }
 }
@@ -843,6 +847,7 @@ mod tests {
             symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
+            story: None,
             answers: Vec::new(),
         };
         let text = [

@@ -13,6 +13,7 @@
 //! * [`blame`]: the statements that cause a violation, such as a stale read and the write after it.
 //! * [`site`]: the rule of a race, and the line at which it is reported.
 //! * [`explain`]: why a run violates its property, in a few sentences.
+//! * [`story`]: the recorded facts about the job that a violation of workers concerns.
 //! * [`fixes`]: the changes that remove a violation.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`show`]: scenarios and schedule files, without running them.
@@ -45,6 +46,7 @@ pub mod shorten;
 pub mod show;
 pub mod site;
 pub mod status;
+pub mod story;
 pub mod style;
 pub mod terminal;
 pub mod timeline;

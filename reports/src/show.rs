@@ -33,6 +33,7 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         symptoms: Vec::new(),
         wrong_rows: Vec::new(),
         serial_answers: Vec::new(),
+        story: None,
         answers: Vec::new(),
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);

@@ -377,7 +377,8 @@ pub fn violation(
     replay: &str,
     options: &RenderOptions,
 ) -> String {
-    let body = counterexample(violation, options);
+    let story = crate::story::of(violation).map(|it| crate::story::text(it, options) + "\n");
+    let body = story.unwrap_or_default() + &counterexample(violation, options);
     framed(title, target, violation, &body, replay, options)
 }
 
@@ -566,6 +567,7 @@ mod tests {
             symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
+            story: None,
             answers: Vec::new(),
         }
     }

@@ -34,6 +34,7 @@ fn violation(marks: &str) -> Violation {
         symptoms: Vec::new(),
         wrong_rows: Vec::new(),
         serial_answers: Vec::new(),
+        story: None,
         answers: Vec::new(),
     }
 }

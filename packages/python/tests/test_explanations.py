@@ -58,7 +58,7 @@ while True:
     assert "check: SELECT n" in report and "add FOR UPDATE" in report
 
 
-def test_a_repetition_shows_the_rollback_and_the_poll_that_skipped_the_job(tmp_path):
+def test_a_repetition_shows_the_rollback(tmp_path):
     worker = """\
 db = psycopg.connect(URL)
 while True:
@@ -69,7 +69,7 @@ while True:
     time.sleep(60)
 """
     report = report_of(tmp_path, worker, "--only-series=1")
-    assert "ROLLBACK" in report and "→ 0 rows" in report
+    assert "its transaction is rolled back" in report
     assert "check:" not in report
 
 

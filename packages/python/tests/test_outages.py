@@ -34,7 +34,7 @@ def sweep(directory, fault, trait, *options, worker=WORKER, is_whole=False):
 @pytest.mark.parametrize(
     ("fault", "trait", "expected"),
     [
-        ("outage", "gives-up", "was refused 100 times, and has finished no new job since"),
+        ("outage", "gives-up", "the database refuses a new connection"),
         ("shutdown", "discards", "shutdown NEVER"),
     ],
 )

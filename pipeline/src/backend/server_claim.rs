@@ -143,11 +143,7 @@ impl Claim<'_> {
             let findings = found.take_violations();
             self.weaken_pass(found, table, coverage);
             found.add_violations(findings);
-        } else if table.has_contract
-            && let Verdict::Violated(violation) = &found.verdict
-        {
-            let advice = fault_table::advice_on_violations(&table, &violation.property, bounds);
-            found.notes.extend(advice);
+        } else if table.has_contract && matches!(found.verdict, Verdict::Violated(_)) {
             found.faults = table;
         } else if let Some(text) = coverage
             .unfinished

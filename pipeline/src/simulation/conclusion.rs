@@ -282,11 +282,6 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
         _ => false,
     };
     if is_shown {
-        if let Some(violation) = found.verdict.violation() {
-            let advice =
-                fault_table::advice_on_violations(&table, &violation.property, &case.bounds);
-            found.notes.extend(advice);
-        }
         found.faults = table;
     }
 }

@@ -151,7 +151,7 @@ fn assert_batch_outlasts_lease(size: u32, seconds: f64) {
         .run()
         .assert_fails("none: TWICE")
         .assert_says(&format!("{size} jobs are waiting when the workers start"))
-        .assert_says("Its deadline passed, and")
+        .assert_says("only because the clock had advanced")
         .assert_says("finish each job before its lease ends");
 }
 

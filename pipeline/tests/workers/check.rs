@@ -16,6 +16,8 @@ use rowlock_scripted::postgres::Error;
 use rowlock_scripted::{Process, Scripted};
 use toml::{Table, Value, toml};
 
+use crate::stories;
+
 /// The seed that the command uses by default.
 const SEED: u64 = 1;
 
@@ -226,7 +228,7 @@ impl Check {
     }
 
     /// Runs the check. Prints its report and its steps, which the test runner shows if the test fails, or
-    /// with `--show-output`.
+    /// with `--show-output`. The story of a violation is [verified](stories::verify) in every test.
     pub(crate) fn run(mut self) -> Report {
         let source = Source::new("workers.toml", self.scenario.to_string());
         let scenario = Scenario::parse(source).unwrap();
@@ -238,6 +240,9 @@ impl Check {
         let text = render(&report, WIDTH, false);
         let steps = work::spent() - spent_before;
         println!("{text}{steps} steps");
+        if let Some(violation) = report.violation() {
+            stories::verify(violation);
+        }
         Report {
             status: report.status(),
             lines: render(&report, DEFAULT_WIDTH, false).lines().count() + SURROUNDING_LINES,

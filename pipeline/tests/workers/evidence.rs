@@ -47,7 +47,7 @@ fn a_finding_shows_the_history_of_its_job_and_of_no_other() {
     report
         .assert_violates("at most once")
         .assert_says("`job 3 handled` was reported twice")
-        .assert_says("(add job 3)");
+        .assert_says("adds job 3: inserts");
     for other in ["job 1", "job 2", "job 4", "clock advance"] {
         report.assert_omits(other);
     }
@@ -73,6 +73,6 @@ fn the_report_on_a_job_from_the_setup_shows_no_added_job() {
         .faults("none")
         .run()
         .assert_fails("none: violated: at most once")
-        .assert_says("1 row (1001)")
-        .assert_omits("(add job");
+        .assert_says("returns (id = 1001)")
+        .assert_omits("adds job");
 }

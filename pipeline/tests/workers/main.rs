@@ -17,5 +17,6 @@ mod recovery;
 mod refusals;
 mod reports;
 mod shutdowns;
+mod stories;
 mod sweeps;
 mod timers;

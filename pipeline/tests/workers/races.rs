@@ -93,7 +93,7 @@ fn late_timers_do_not_excuse_an_acknowledgment_that_fails_in_a_rare_race() {
     serializable_queue(1)
         .run()
         .assert_fails("none: TWICE; delay: twice")
-        .assert_says("error 40001");
+        .assert_says("among transactions (40001)");
 }
 
 #[test]

@@ -207,7 +207,8 @@ fn a_worker_gives_up_after_a_hundred_quick_attempts() {
         .sweep(Outage)
         .run()
         .assert_fails(STALLED)
-        .assert_says("was refused 100 times, and has finished no new job since")
+        .assert_says("the database refuses a new connection")
+        .assert_says("would match now, but has not run since")
         // The counterexample is shrunk to an outage for which a confirmation can wait.
         .assert_says("the database is down for 115 s")
         // The other worker is made to crash only in order to test the stalled one.

@@ -197,5 +197,5 @@ fn a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_other() {
         .sweep(Shutdown)
         .run()
         .assert_fails("none: once; shutdown: violated: a worker takes no job")
-        .assert_says("was running when another worker shut down");
+        .assert_says("takes no job after the shutdown of another worker");
 }

@@ -56,7 +56,7 @@ fn a_job_that_a_crash_loses_does_not_stop_the_other_rows() {
         .faults("delay,crash,kill")
         .run()
         .assert_fails("none, delay: once; crash: NEVER; kill: once")
-        .assert_says("`--faults delay,kill`");
+        .assert_omits("--faults");
 }
 
 /// A single job is deleted after its handler, but a batch before its handlers.

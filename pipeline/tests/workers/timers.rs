@@ -510,7 +510,7 @@ fn a_lost_job_is_shown_until_it_is_given_up() {
         .run()
         .assert_fails("none: NEVER")
         .assert_says("`job 1 handled` was never reported")
-        .assert_says("(add job 1)")
+        .assert_says("adds job 1: inserts")
         .assert_says("UPDATE job SET due")
         .assert_says("DELETE FROM job WHERE id = 1");
 }

@@ -40,6 +40,7 @@ use crate::shorten::{
     with_assignments, without_qualifiers,
 };
 use crate::site::Site;
+use crate::story;
 use crate::style::{Palette, paint};
 use crate::terminal::{self, RenderOptions, highlighted_events};
 use crate::timeline::{action_text, full_width_text, tone_style};
@@ -112,7 +113,8 @@ pub(crate) fn allowed_run(run: &Violation, options: &RenderOptions) -> String {
 /// Renders the run that shows a violation in at most `limit` lines, or in full in verbose mode. A
 /// short run in which every step is relevant, and which has no source lines to show, is drawn as a
 /// timeline. `rest` names the option or file with which the reader gets the full run, such as `-v`.
-/// If a run needs both an excerpt of the source and its steps, the excerpt is not counted.
+/// If a run needs both an excerpt of the source and its steps, the excerpt is not counted. The
+/// [story](story::of) of a job replaces the steps, and has a limit of its own.
 pub(crate) fn counterexample(
     violation: &Violation,
     limit: usize,
@@ -123,6 +125,22 @@ pub(crate) fn counterexample(
         return whole_counterexample(violation, options);
     }
     let blames = BlameView::summary(violation);
+    if let Some(story) = story::of(violation) {
+        let mut out = String::new();
+        if !blames.is_empty() {
+            let headline = Explanation::from_violation(violation).headline;
+            let notes = Vec::from_iter(headline.map(|text| text.to_string()));
+            out = format!("{}\n\n", excerpt(violation, notes, options).trim_end());
+        } else if !story.is_simulated && story.rows.is_empty() {
+            // Only the steps show what the workers have written.
+            out = listed_counterexample(violation, MAX_LINES, rest, options) + "\n";
+        } else if story.takeover.is_none() && has_named_cause(violation) {
+            out = explanation(violation, MIN_LINES / 2, options);
+        }
+        let footer = format!("{rest} shows the story in full, and the steps of the run");
+        let footer = paint(options.palette.dim, &footer);
+        return format!("{out}{}\n{footer}\n", story::text(story, options));
+    }
     let limit = limit.clamp(MIN_LINES, MAX_LINES);
     if blames.is_empty() {
         listed_counterexample(violation, limit, rest, options)
@@ -137,10 +155,23 @@ pub(crate) fn counterexample(
     }
 }
 
+/// Returns whether the explanation of a violation has more to say than a story: it names a race, or a timeout.
+fn has_named_cause(violation: &Violation) -> bool {
+    let mut causes = violation.trace.iter().map(|trace| &trace.cause);
+    causes.any(|cause| {
+        cause.pattern.is_some()
+            || cause
+                .facts
+                .iter()
+                .any(|fact| matches!(fact, Fact::Fault(_)))
+    })
+}
+
 /// Renders the statements that are at fault with their source lines, and then all steps of the run.
 pub(crate) fn whole_counterexample(violation: &Violation, options: &RenderOptions) -> String {
     let blamed = blame::render(violation, &BlameView::summary(violation), options);
-    blamed + &terminal::counterexample(violation, options)
+    let story = story::of(violation).map(|story| story::text(story, options) + "\n");
+    blamed + &story.unwrap_or_default() + &terminal::counterexample(violation, options)
 }
 
 /// Renders the explanation of a violation and the steps on which it depends, in at most `limit` lines.

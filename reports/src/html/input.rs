@@ -5,6 +5,7 @@ use rowlock_model::fault::FaultTable;
 use rowlock_model::finding;
 use rowlock_model::inspection::Trace;
 use rowlock_model::schedule::Event;
+use rowlock_model::story::JobStory;
 use rowlock_model::verdict::{Counts, Violation};
 
 use crate::blame::{self, BlameView};
@@ -126,6 +127,8 @@ pub struct Run {
     /// The final rows that differ from those of the most similar run in which the requests run one
     /// after another.
     pub wrong_rows: Vec<WrongRows>,
+    /// The recorded facts about the job that the violation concerns, if the run is one of workers.
+    pub story: Option<JobStory>,
     /// The label of each external program that printed something, with its output.
     pub output: Vec<(String, String)>,
     /// The replay on a real server, if there was one.
@@ -240,6 +243,7 @@ impl Run {
             blame: BlameView::summary(violation),
             answers: blame::answers(&[], &violation.answers, &violation.serial_answers),
             wrong_rows: violation.wrong_rows.clone(),
+            story: crate::story::of(violation).cloned(),
             output: violation.output.clone(),
             ..Run::default()
         }

@@ -1,12 +1,14 @@
 //! The page of one run: its heading, its explanation and its player.
 
 use maud::{Markup, html};
+use rowlock_model::story::JobStory;
 
 use super::text::{self, View};
 use super::{Case, Finding, Run, RunKind, blame, findings, focus, graph, overview, player};
 use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
 use crate::site::Rule;
+use crate::{Palette, RenderOptions};
 
 fn explain(run: &Run) -> Explanation {
     let first = run.steps.iter().map_while(|step| step.actions.first());
@@ -105,6 +107,9 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                 (blame::wrong_rows(&run.wrong_rows))
                 div.summary { (why(case, &view, &explanation.sentences)) (cycle(&view)) }
             }
+            @if let Some(story) = &run.story {
+                section.card.output { h2 { "The story of the job" } pre { (story_text(story)) } }
+            }
             (player::render(&view))
             @for (process, output) in &run.output {
                 section.card.output {
@@ -123,6 +128,15 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
             }
         }
     }
+}
+
+fn story_text(story: &JobStory) -> String {
+    let options = RenderOptions {
+        width: 120,
+        palette: Palette::plain(),
+        verbose: true,
+    };
+    crate::story::text(story, &options)
 }
 
 /// Renders the explanation and the description of a run.

@@ -19,6 +19,70 @@ pub struct ScanPredicate {
     /// Identifies the predicate. Predicates with the same ID give the same result for every row.
     id: u128,
     evaluate: Rc<dyn Fn(&Row) -> PredicateResult>,
+    explain: Option<Rc<Explain>>,
+}
+
+type Explain = dyn Fn(&Row) -> Explanation;
+
+/// Why a scan accepts or rejects a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explanation {
+    /// What the scan does with the row.
+    pub reason: Reason,
+    /// Whether the conditions read a row of an enclosing query, as in a correlated subquery.
+    pub is_correlated: bool,
+}
+
+/// What a scan does with a row. A column is given by its position in the stored row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// The row satisfies all conditions.
+    Passes,
+    /// No condition rejects the row, but some depend on more than the row. They read these columns.
+    Undecided(Vec<usize>),
+    /// A condition rejects the row.
+    Rejected {
+        /// The part of that condition which is not true, or one for each alternative of an `OR`.
+        parts: Vec<FailedTest>,
+        /// Whether the condition compares the row with another one, or with the result of a subquery.
+        /// Such a condition is given only if no other one rejects the row.
+        is_joined: bool,
+    },
+    /// No condition rejects the row, but it does not precede the last row within a `LIMIT`.
+    CutOff,
+    /// No condition rejects the row, but a [restriction](ScanPredicate::restrict) does.
+    Unreached,
+}
+
+impl Reason {
+    /// Returns whether [`ScanPredicate::evaluate`] has a result for a row with this reason.
+    pub fn is_match(&self) -> bool {
+        matches!(self, Reason::Passes | Reason::Undecided(_))
+    }
+}
+
+/// A part of a condition that is false or NULL for a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedTest {
+    /// Whether it is NULL.
+    pub is_null: bool,
+    /// The left operand, or the whole test if there is no `operator`.
+    pub left: Term,
+    /// The operator as SQL writes it, such as `<=` or `IS NULL`.
+    pub operator: Option<String>,
+    /// The right operand, if the operator has one.
+    pub right: Option<Term>,
+}
+
+/// An evaluated operand of a [`FailedTest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Term {
+    /// The value of an expression, with the positions of the columns of the row that it reads.
+    Value(Value, Vec<usize>),
+    /// The column at this position, with its value.
+    Column(usize, Value),
+    /// The items of a list, or the first column of the result of a subquery.
+    List(Vec<Value>),
 }
 
 /// The result of applying a scan predicate to a row. It is `None` if the row does not match.
@@ -35,7 +99,18 @@ impl ScanPredicate {
         ScanPredicate {
             id: xxhash_rust::xxh3::xxh3_128(description.as_bytes()),
             evaluate: Rc::new(evaluate),
+            explain: None,
         }
+    }
+
+    /// Adds the function behind [`explain`](Self::explain).
+    #[must_use]
+    pub fn explained_by(
+        mut self,
+        explain: impl Fn(&Row) -> Explanation + 'static,
+    ) -> ScanPredicate {
+        self.explain = Some(Rc::new(explain));
+        self
     }
 
     /// Restricts the predicate to the rows that satisfy `filter`. `description` must identify
@@ -48,9 +123,31 @@ impl ScanPredicate {
     ) -> ScanPredicate {
         // The ID feeds state fingerprints, so it must not depend on the `Debug` output.
         let description = format!("Condition({:032x}) {description}", self.id);
-        ScanPredicate::new(&description, move |row| {
+        let filter = Rc::new(filter);
+        let explain = self
+            .explain
+            .clone()
+            .map(|explain| (explain, Rc::clone(&filter)));
+        let restricted = ScanPredicate::new(&description, move |row| {
             filter(row).then(|| self.evaluate(row))?
+        });
+        let Some((explain, filter)) = explain else {
+            return restricted;
+        };
+        // The range of an index follows from the conditions, so a condition is the better reason.
+        restricted.explained_by(move |row| {
+            let mut explanation = explain(row);
+            if explanation.reason.is_match() && !filter(row) {
+                explanation.reason = Reason::Unreached;
+            }
+            explanation
         })
+    }
+
+    /// Returns why the scan accepts or rejects a row, or `None` if the predicate does not stand for
+    /// conditions in SQL.
+    pub fn explain(&self, row: &Row) -> Option<Explanation> {
+        self.explain.as_ref().map(|explain| explain(row))
     }
 
     /// Returns the hash that identifies the predicate.

@@ -560,6 +560,7 @@ impl Explorer {
                     symptoms: Vec::new(),
                     wrong_rows: Vec::new(),
                     serial_answers: Vec::new(),
+                    story: None,
                     answers: Vec::new(),
                 })),
             };

@@ -93,6 +93,13 @@ impl StartTime {
         for (_, output) in &mut violation.output {
             *output = self.in_text(output);
         }
+        let workers = violation
+            .story
+            .iter_mut()
+            .flat_map(|story| &mut story.workers);
+        for line in workers.flat_map(|worker| &mut worker.output) {
+            line.text = self.in_text(&line.text);
+        }
         for event in &mut violation.schedule.events {
             if let Some(statement) = &mut event.statement {
                 statement.sql = self.in_text(&statement.sql).into();

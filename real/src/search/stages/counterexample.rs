@@ -81,6 +81,7 @@ impl Counterexample {
                 symptoms: Vec::new(),
                 wrong_rows: Vec::new(),
                 serial_answers: Vec::new(),
+                story: None,
                 relevant_events: Vec::new(),
                 trace: None,
             };

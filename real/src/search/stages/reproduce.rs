@@ -5,8 +5,10 @@
 //! instead of running it, or application servers that keep running may have had state from earlier
 //! runs. The second run uses other processes, and traces their call stacks, reads and writes.
 
+use std::collections::BTreeMap;
+
 use rowlock_model::finding::FindingKind;
-use rowlock_model::observed::{ObservedInput, WindowStart};
+use rowlock_model::observed::{Observed, ObservedInput, WindowStart};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::Judgment;
@@ -180,6 +182,18 @@ fn run_traced(
         flow.observed.window_start = start.and_then(|start| in_events(start, &run.path));
         violation.trace = Some(Box::new(flow.trace));
         (options.explain)(&mut violation, &flow.observed);
+    } else {
+        // The story of a job still lists the statements that the workers repeat.
+        let unknown = Observed {
+            dialect: case.database,
+            failed: None,
+            window_start: None,
+            property_input: ObservedInput::Other,
+            tables: Vec::new(),
+            accesses: Vec::new(),
+            alone: BTreeMap::new(),
+        };
+        (options.explain)(&mut violation, &unknown);
     }
     Ok(Some(violation))
 }

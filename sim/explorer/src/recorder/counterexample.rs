@@ -11,7 +11,7 @@ use rowlock_model::{Guarantee, Property};
 use rowlock_oracle::windows::telling_subjects;
 
 use super::tables::without_sessions;
-use super::{InnerBlame, PropertyInput, Recorder, Rerun};
+use super::{InnerBlame, PropertyInput, Recorder, Rerun, story};
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::check::PropertyChecker;
 use crate::search::replay::ReplayResult;
@@ -53,7 +53,9 @@ impl ActiveExploration {
                 .filter(|known| Some(*known) != own.as_ref());
             self.global.config.tolerated = others.cloned().collect();
             self.switch_plans(&violation.schedule.plans);
+            self.add_story_of_search(violation);
             self.explain(violation, None);
+            story::mark_steps(violation);
         }
         // A search that stops at its first violation only needs to report one race. Its races are
         // therefore separated only if no statement could be blamed for the counterexample.
@@ -81,14 +83,17 @@ impl ActiveExploration {
         let mut inner_blame = Vec::new();
         self.seeking(sought, |run| {
             inner_blame = run.record(violation, window_start);
-            // Collecting the stacks can start a program again. The time limit is suspended
-            // meanwhile, so that it does not interrupt the recording of a trace.
-            interrupt::suspended(|| run.add_stacks(violation));
-            // The cause is derived again, because the functions on the stacks can show which of
-            // several similar queries is the stale check.
-            let mut frames = violation.stacks.values().flatten();
-            if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
-                inner_blame = run.record(violation, window_start);
+            // A story comes with the stacks.
+            if violation.story.is_none() {
+                // Collecting the stacks can start a program again. The time limit is suspended
+                // meanwhile, so that it does not interrupt the recording of a trace.
+                interrupt::suspended(|| run.add_stacks(violation));
+                // The cause is derived again, because the functions on the stacks can show which of
+                // several similar queries is the stale check.
+                let mut frames = violation.stacks.values().flatten();
+                if !violation.blame.is_empty() && frames.any(|frame| frame.function.is_some()) {
+                    inner_blame = run.record(violation, window_start);
+                }
             }
             interrupt::suspended(|| run.add_timeouts(violation));
         });
@@ -111,6 +116,8 @@ impl ActiveExploration {
         let mut recorder = self.global.start_recording();
         recorder.evidence.window_start = window_start.cloned();
         recorder.evidence.stacks.clone_from(&violation.stacks);
+        recorder.evidence.is_of_workers = violation.story.is_some();
+        recorder.evidence.cause = story::cause(violation);
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);
         let replayed = self
@@ -159,7 +166,7 @@ impl GlobalState {
     }
 
     /// Returns the server's ID and the label of each session.
-    fn session_labels(&self) -> Vec<(SessionId, String)> {
+    pub(super) fn session_labels(&self) -> Vec<(SessionId, String)> {
         let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
         (0..self.state.connections.len()).map(label).collect()
     }

@@ -10,6 +10,7 @@ mod observed;
 mod reorder;
 pub(crate) mod stacks;
 mod stopped;
+pub(crate) mod story;
 mod tables;
 mod timeouts;
 mod windows;
@@ -158,15 +159,9 @@ impl Recorder {
                 let server = Server::Simulated([initial, &last]);
                 let mut log = Accesses::new(rerun.events, history, &tables, &self.times, server);
                 log.before_advances = self.before_advances;
-                let steps_of_jobs = cause::focus(&input, &trace, &mut log);
+                cause::focus(&input, &trace, &mut log);
                 let simulated = Some((&mut rerun, &self.side_effects));
                 let mut found = cause::derive(&input, self.evidence, &trace, &log, simulated);
-                if steps_of_jobs.is_empty() && found.cause.pattern.is_none() {
-                    found
-                        .steps
-                        .extend(cause::history_of_shared_rows(&input, &trace, &log));
-                }
-                found.steps.extend(steps_of_jobs);
                 let inner = |blame| self.routines.find(blame, &found.cause, &log);
                 found.inner_blame = found.blame.iter().map(inner).collect();
                 found

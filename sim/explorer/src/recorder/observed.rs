@@ -12,13 +12,16 @@ use rowlock_model::{Row, Value};
 use rowlock_oracle::Differences;
 
 use super::cause::{self, Accesses, Evidence, PropertyInput, Server};
+use super::story;
 use super::tables::Tables;
 use crate::state::history::History;
 
 /// Explains a violation that occurred on a real server, from the reads and writes in `observed`. It
 /// fills in the cause, the statements to blame and the relevant events. The violation must already
-/// have a trace that lists the labels of its sessions; without a trace, nothing is done.
+/// have a trace that lists the labels of its sessions; without a trace, it only gets the story of its job.
 pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
+    story::add_observed(violation, observed);
+    let known_cause = story::cause(violation);
     let (Some(trace), events) = (&mut violation.trace, &violation.schedule.events) else {
         return;
     };
@@ -56,6 +59,8 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
         failed: observed.failed.clone(),
         window_start: observed.window_start.clone(),
         stacks: violation.stacks.clone(),
+        is_of_workers: violation.story.is_some(),
+        cause: known_cause,
     };
     let mut found = cause::derive(&input, evidence, trace, &log, None);
     // On a real server, only the locks on rows and tables are observed. A wait for any other lock
@@ -68,6 +73,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     violation.relevant_events = found.steps.into_iter().collect();
     violation.blame = found.blame;
     violation.place_blame(observed.dialect);
+    story::mark_steps(violation);
 }
 
 fn write(change: &RowChange) -> TraceEvent {

@@ -1,13 +1,15 @@
 //! Finds the places from which the processes sent the statements of a counterexample.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use rowlock_engine::trace::RoutineStatement;
-use rowlock_model::call_stack::StackFrame;
+use rowlock_model::call_stack::{CallStack, StackFrame};
 use rowlock_model::verdict::Violation;
 
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::program::ProcessSpec;
+use crate::search::replay::ReplayResult;
 
 /// Returns the frame for a file and a line of Rust code, if they are the user's own.
 pub(crate) type Locator = fn(&str, u32) -> Option<StackFrame>;
@@ -55,13 +57,17 @@ impl ActiveExploration {
         else {
             return;
         };
+        violation.stacks.extend(self.stacks_of(&replayed));
+    }
+
+    /// Returns the call stack of each step of a replay that has one. This may start the programs again.
+    pub(super) fn stacks_of(&self, replayed: &ReplayResult) -> BTreeMap<usize, CallStack> {
+        let mut found = BTreeMap::new();
         for (event, call) in &replayed.callers {
             let frame = self
                 .locator
                 .and_then(|locator| locator(call.file(), call.line()));
-            violation
-                .stacks
-                .extend(frame.map(|frame| (*event, vec![frame])));
+            found.extend(frame.map(|frame| (*event, vec![frame])));
         }
         let mut processes = 0..0;
         for spec in &self.specs {
@@ -78,9 +84,8 @@ impl ActiveExploration {
                 (None, None) => continue,
             };
             let stacks = events.into_iter().zip(stacks);
-            violation
-                .stacks
-                .extend(stacks.filter(|(_, stack)| !stack.is_empty()));
+            found.extend(stacks.filter(|(_, stack)| !stack.is_empty()));
         }
+        found
     }
 }

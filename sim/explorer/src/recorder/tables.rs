@@ -67,6 +67,16 @@ impl Tables {
         self.0.get(&table).map_or(&[], |table| &table.columns)
     }
 
+    /// Returns the positions of the columns of a table's primary key, or none if they are unknown.
+    pub(super) fn key_positions(&self, table: u32) -> Vec<usize> {
+        let Some(Table { columns, key, .. }) = self.0.get(&table) else {
+            return Vec::new();
+        };
+        (0..columns.len())
+            .filter(|at| key.contains(&columns[*at]))
+            .collect()
+    }
+
     /// Returns the table with this ID if `row` has as many columns as the table has now. A row that
     /// was stored before an `ALTER TABLE` may not, and its values then cannot be matched with the
     /// column names.
@@ -196,6 +206,26 @@ pub(super) fn trace_and_commit(
     db.undo_to(mark);
     let request = extended_request(db, statement)?;
     trace_request(db, &request)
+}
+
+/// Like [`trace_and_commit`], for a statement or a batch. Returns the result of each of its statements.
+pub(super) fn trace_as_sent(
+    db: &mut BoxedEngine,
+    statement: &Statement,
+) -> Option<(Vec<QueryResult>, Vec<TraceEvent>)> {
+    if !statement.batch {
+        return trace_and_commit(db, statement).map(|(result, events)| (vec![result], events));
+    }
+    db.tracer()?.begin(TraceLevel::Rows);
+    let session = db.connect(None);
+    let progress = db.submit(session, &Request::Batch(statement.sql.clone()));
+    let events = db.tracer()?.end().into_iter().map(|(_, event)| event);
+    match progress {
+        Progress::Done(response) if response.error().is_none() => {
+            Some((response.replies().to_vec(), events.collect()))
+        }
+        _ => None,
+    }
 }
 
 /// Returns a request that converts the text arguments of a statement as the wire protocol does.

@@ -345,6 +345,11 @@ impl SimHost {
         (chosen == Some(1)).then_some(disruption)
     }
 
+    /// Records that the program of a worker has ended unsuccessfully, which may be accepted.
+    pub fn note_exit_failure(&self) {
+        self.emit(super::EXIT_FAILURE_EVENT, &[]);
+    }
+
     /// Asks the scheduler of the live mode to restart this process after it has exited.
     pub fn request_restart(&self) {
         self.emit(super::RESTART_EVENT, &[]);

@@ -31,6 +31,9 @@ pub const STOPPED_STEP: &str = "stopped";
 /// The event by which a worker in the live mode asks to be started again.
 pub(crate) const RESTART_EVENT: &str = "restart";
 
+/// The event by which a worker in the live mode says that its program has ended unsuccessfully.
+pub(crate) const EXIT_FAILURE_EVENT: &str = "exit failure";
+
 /// The event by which the process that adds jobs in the live mode says that it has failed. Its value
 /// is the reason.
 pub(crate) const PRODUCER_FAILURE_EVENT: &str = "producer failure";

@@ -380,11 +380,7 @@ impl LongestPause {
             (&self.process, format!("pauses for {length}"))
         };
         Note::hint(format!(
-            "in this run `{process}` {what}, as it can on a busy machine or a slow network; "
+            "in this run `{process}` {what}, as it can on a busy machine or a slow network"
         ))
-        .setting(
-            Setting::MaxDelay,
-            format!(" below {length} excludes this run"),
-        )
     }
 }

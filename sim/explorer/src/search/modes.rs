@@ -185,6 +185,7 @@ impl ActiveExploration {
                     symptoms: Vec::new(),
                     wrong_rows: Vec::new(),
                     serial_answers: Vec::new(),
+                    story: None,
                     answers: Vec::new(),
                 })))
             }

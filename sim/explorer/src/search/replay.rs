@@ -80,6 +80,7 @@ impl ReplayResult {
             symptoms: Vec::new(),
             wrong_rows: Vec::new(),
             serial_answers: Vec::new(),
+            story: None,
             answers: self.answers,
         })
     }
@@ -332,7 +333,7 @@ impl GlobalState {
     }
 
     /// Describes the last choice as a schedule event.
-    fn last_event(&self, choice: Choice) -> Event {
+    pub(crate) fn last_event(&self, choice: Choice) -> Event {
         let happened = &self.effects;
         let session = happened.session.map(usize::from);
         let actor = match (choice, session, happened.process) {
@@ -364,7 +365,7 @@ impl GlobalState {
 
     /// Records where in the code the request of the last choice was made, so that a report can show
     /// its source line. `event` is the index of that choice in the schedule.
-    fn add_origin(&self, event: usize, replayed: &mut ReplayResult) {
+    pub(crate) fn add_origin(&self, event: usize, replayed: &mut ReplayResult) {
         let process = self.effects.process.map(usize::from);
         let Some((process, (node, at))) = process.zip(self.effects.request) else {
             return;

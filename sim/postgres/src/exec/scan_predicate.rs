@@ -1,6 +1,8 @@
 //! Captures the predicate of a scan, so that it can be evaluated later on rows that the scan did
 //! not see.
 
+mod explain;
+
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -213,9 +215,11 @@ impl Exec<'_> {
         let condition = |map: Option<&[usize]>| {
             let captured = Rc::clone(&captured);
             let map = map.map(<[usize]>::to_vec);
+            let explained = (Rc::clone(&captured), map.clone());
             ScanPredicate::new(&debug_text, move |row| {
                 captured.observe(&to_ancestor_row(map.as_deref(), row))
             })
+            .explained_by(move |row| explained.0.explain(explained.1.as_deref(), row))
         };
         let entry = &source.range[search.entry];
         match (&entry.members, &entry.kind) {

@@ -111,6 +111,9 @@ pub(super) async fn work(
         .expect("only a producer can stall");
     let was_known_to_end = first.is_some_and(|id| histories.borrow().was_known_to_end(id));
     histories.borrow_mut().ends_by_itself |= ending.exit == Exit::Success && !ending.is_excused;
+    if ending.exit != Exit::Success {
+        host.note_exit_failure();
+    }
     if excuse.is_terminated || ending.needs_restart(was_known_to_end) {
         host.request_restart();
     }

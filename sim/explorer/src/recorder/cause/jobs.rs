@@ -1,10 +1,7 @@
-//! Finds the jobs that a violation of the live mode concerns, and their history.
+//! Finds the jobs that a violation of the live mode concerns, so that the search for a race ignores all others.
 //!
-//! The *rows* of a job are the rows that were inserted to add it, and those inserted by a
-//! transaction that changed the rows of this job and of no other. Its *history* consists of its
-//! arrival, the statements that returned, wrote or tried to write its rows, the commits and
-//! rollbacks of their transactions, the polls that passed over its rows while those transactions were
-//! open, and the events that workers reported while they were handling it.
+//! The *rows* of a job are here the rows that were inserted to add it, and those inserted by a
+//! transaction that changed the rows of this job and of no other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +15,6 @@ use rowlock_model::{Outcome, Row};
 
 use super::accesses::{Accesses, Target};
 use super::{Evidence, PropertyInput, find_effects, is_report, process, start_of};
-use crate::state::history::Scan;
-
-/// The number of steps that a report shows from the beginning and from the end of a job's history
-/// if the history is too long to show in full.
-const STEPS_PER_END: usize = 7;
 
 /// The number of a job.
 type Job = u32;
@@ -45,27 +37,12 @@ struct Jobs<'a> {
 }
 
 /// Narrows a counterexample of the live mode, which handles many jobs, down to the jobs that the
-/// violation concerns. Returns the steps that handled those jobs.
+/// violation concerns.
 ///
-/// If the property is a query or counts events, this also removes the writes to the rows of all
+/// If the property is a query or counts events, this removes the writes to the rows of all
 /// other jobs from `log`, so that they cannot be mistaken for the cause. It does nothing if no job
 /// was added during the run, or if the violation repeats a job that existed before.
-pub(in crate::recorder) fn focus(
-    input: &PropertyInput,
-    trace: &Trace,
-    log: &mut Accesses<'_>,
-) -> Vec<usize> {
-    let owners = owners(log);
-    if owners.is_empty() {
-        return Vec::new();
-    }
-    let jobs = Jobs::follow(log, trace, owners);
-    if matches!(input, PropertyInput::Steps(steps) if jobs.is_repetition_of_older_job(steps)) {
-        return Vec::new();
-    }
-    let concerned = jobs.concerned(input, trace);
-    let history = jobs.history(&concerned);
-    let owners = jobs.owners;
+pub(in crate::recorder) fn focus(input: &PropertyInput, trace: &Trace, log: &mut Accesses<'_>) {
     // An error or a dependency cycle can be caused by the work on any other job, so for those all
     // writes are kept.
     let is_own_cause = match input {
@@ -73,28 +50,20 @@ pub(in crate::recorder) fn focus(
         PropertyInput::Steps(steps) => steps.iter().all(|at| log.events[*at].action().is_some()),
         _ => false,
     };
-    if is_own_cause && !concerned.is_empty() {
+    let owners = owners(log);
+    if !is_own_cause || owners.is_empty() {
+        return;
+    }
+    let jobs = Jobs::follow(log, owners);
+    if matches!(input, PropertyInput::Steps(steps) if jobs.is_repetition_of_older_job(steps)) {
+        return;
+    }
+    let concerned = jobs.concerned(input, trace);
+    let owners = jobs.owners;
+    if !concerned.is_empty() {
         let is_other = |chain| owners.get(&chain).is_some_and(|j| !concerned.contains(j));
         log.writes.retain(|write| !is_other(write.chain));
     }
-    history
-}
-
-/// Like [`focus`], for a job that existed before the run, and whose event has been reported more than
-/// once. The rows of that job are taken to be those which every reporting process has written.
-pub(in crate::recorder) fn history_of_shared_rows(
-    input: &PropertyInput,
-    trace: &Trace,
-    log: &Accesses<'_>,
-) -> Vec<usize> {
-    let reports = match input {
-        PropertyInput::Steps(steps) if steps.len() > 1 => steps,
-        _ => return Vec::new(),
-    };
-    let shared = shared_rows(log, reports).into_iter();
-    let job = 0;
-    let jobs = Jobs::follow(log, trace, shared.map(|chain| (chain, job)).collect());
-    jobs.history(&BTreeSet::from([job]))
 }
 
 /// Returns the rows that every process has written before its step in `reports`, as indexes of version chains.
@@ -164,21 +133,9 @@ fn returned<'a>(read: &[Image<'a>], rows: &[Row]) -> Vec<Image<'a>> {
     found
 }
 
-/// Returns the step that ends the transaction which a session has open after `step`. That is `step`
-/// itself if there is no such transaction, and the length of the run if the transaction stays open.
-fn end_of_transaction(trace: &Trace, events: &[Event], step: usize) -> usize {
-    let actor = &events[step].actor;
-    let Some((session, _)) = trace.sessions.iter().find(|(_, name)| **name == **actor) else {
-        return step;
-    };
-    let mut later = trace.states.iter().skip(step + 1);
-    let open = later.position(|state| state.transactions.iter().all(|t| t.session != *session));
-    open.map_or(events.len(), |steps| step + steps)
-}
-
 impl<'a> Jobs<'a> {
     /// Assigns the steps of a run to its jobs.
-    fn follow(log: &'a Accesses<'a>, trace: &Trace, owners: BTreeMap<usize, Job>) -> Jobs<'a> {
+    fn follow(log: &'a Accesses<'a>, owners: BTreeMap<usize, Job>) -> Jobs<'a> {
         let events = log.events;
         let mut jobs = Jobs {
             log,
@@ -191,8 +148,6 @@ impl<'a> Jobs<'a> {
         for step in 0..events.len() {
             parts.entry(start_of(events, step)).or_default().push(step);
         }
-        // These steps are added last, because they do not show that a worker has the job in hand.
-        let mut context = Vec::new();
         for (step, event) in events.iter().enumerate() {
             let parts = &parts[&start_of(events, step)];
             match event.action() {
@@ -202,55 +157,16 @@ impl<'a> Jobs<'a> {
                     jobs.steps.extend(job.map(|job| (step, job)));
                 }
                 None if parts.last() == Some(&step) => {
-                    let end = end_of_transaction(trace, events, step);
                     for job in jobs.follow_statement(parts, step) {
                         jobs.steps.extend([(parts[0], job), (step, job)]);
-                        let polls = jobs.polls_for(job, step, end);
-                        let is_notable = (step + 1..events.len()).contains(&end)
-                            && events[end].actor == event.actor
-                            && (process(event) != ENQUEUE || !polls.is_empty());
-                        let steps = polls.into_iter().chain(is_notable.then_some(end));
-                        context.extend(steps.map(|at| (at, job)));
                     }
                 }
                 _ => {}
             }
         }
-        jobs.steps.extend(context);
         jobs.steps.sort_unstable();
         jobs.steps.dedup();
         jobs
-    }
-
-    /// Returns the steps of other workers, between `step` and `end`, whose condition matches a row of
-    /// `job` as it was just before or after `step`. The transaction of `step` is open during that time,
-    /// so such a poll may skip the row because it is locked, or miss it because it is not committed.
-    fn polls_for(&self, job: Job, step: usize, end: usize) -> Vec<usize> {
-        let log = self.log;
-        let is_found_by = |scan: &Scan| {
-            let rows = self.owners.iter().filter(|(_, owner)| **owner == job);
-            let rows = rows.map(|(chain, _)| &log.history.chains[*chain]);
-            rows.filter(|row| row.table == scan.table).any(|row| {
-                let before = |at: usize| row.versions.iter().rfind(|v| (v.event as usize) < at);
-                let versions = [step, step + 1].into_iter().filter_map(before);
-                let mut images = versions.filter_map(|version| version.row.as_ref());
-                images.any(|image| scan.condition.evaluate(image).is_some())
-            })
-        };
-        let polls = log.reads.iter().filter(|read| {
-            (step + 1..end).contains(&read.step)
-                && ![ENQUEUE, process(&log.events[step])].contains(&process(&log.events[read.step]))
-                && matches!(read.target, Target::Scan(scan) if is_found_by(scan))
-        });
-        // During a long pause, the same poll can recur many times with another timestamp.
-        let key = |at: usize| (&log.events[at].actor, &log.events[at].outcome);
-        let mut distinct = Vec::new();
-        for poll in polls {
-            if distinct.iter().all(|at| key(*at) != key(poll.step)) {
-                distinct.push(poll.step);
-            }
-        }
-        distinct
     }
 
     fn has_written(&self, parts: &[usize]) -> bool {
@@ -386,41 +302,5 @@ impl<'a> Jobs<'a> {
         let returned = returned(&images, &result.rows).into_iter();
         let jobs = returned.filter_map(|(chain, _)| self.owners.get(&chain));
         jobs.copied().collect()
-    }
-
-    /// Returns the steps that concern any of `jobs`, shortened for a report. A step is omitted if
-    /// it repeats an earlier one with the same result and none of these steps has written in
-    /// between. If the list is still long, only its beginning and its end are kept, and the first
-    /// step in which each statement has found or written a row.
-    fn history(&self, jobs: &BTreeSet<Job>) -> Vec<usize> {
-        let events = self.log.events;
-        let own = self.steps.iter().filter(|(_, job)| jobs.contains(job));
-        let mut steps = Vec::new();
-        let mut unchanged_from = 0;
-        for step in BTreeSet::from_iter(own.map(|(step, _)| *step)) {
-            if self.has_written(&[step]) {
-                unchanged_from = steps.len();
-            }
-            let is_same = |earlier: &usize| {
-                let [a, b] = [&events[*earlier], &events[step]];
-                (&a.actor, &a.statement, &a.outcome) == (&b.actor, &b.statement, &b.outcome)
-            };
-            if !steps[unchanged_from..].iter().any(is_same) {
-                steps.push(step);
-            }
-        }
-        if steps.len() > 2 * STEPS_PER_END {
-            let middle = steps[STEPS_PER_END]..steps[steps.len() - STEPS_PER_END];
-            let mut seen = BTreeSet::new();
-            steps.retain(|step| {
-                let sql = self.log.statement(*step).map(|sent| &sent.sql);
-                let has_rows = match &events[*step].outcome {
-                    Some(Outcome::Done(result)) => result.affected > 0 || !result.rows.is_empty(),
-                    _ => false,
-                };
-                (has_rows && seen.insert(sql)) || !middle.contains(step)
-            });
-        }
-        steps
     }
 }

@@ -8,7 +8,8 @@
 //! * `races` finds the reads that preceded the effects and missed a write of another process. If
 //!   the property did not examine the row of such a read, `reorder` tries other orders to see which
 //!   read matters. If several explanations remain possible, none is given.
-//! * `faults` finds a crash, a lost reply or an expired lease between the effects.
+//! * `faults` finds a crash, a lost reply or an expired lease between the effects. It is not used
+//!   for workers, whose [story](super::story) lists their faults.
 //! * `waits` finds a cycle of lock waits.
 //! * `results` and `locks` apply if there is no pattern yet. They explain why the statement at
 //!   which the property failed got its result.
@@ -50,7 +51,7 @@ use rowlock_oracle::Differences;
 
 use self::accesses::Write;
 pub(super) use self::accesses::{Accesses, Server};
-pub(super) use self::jobs::{focus, history_of_shared_rows};
+pub(super) use self::jobs::focus;
 pub(crate) use self::routines::InnerBlame;
 pub(super) use self::routines::RoutineLog;
 use super::reorder::Rerun;
@@ -96,6 +97,10 @@ pub(crate) struct Evidence {
     pub(crate) window_start: Option<WindowStart>,
     /// The call stacks that are known, by step.
     pub(crate) stacks: BTreeMap<usize, CallStack>,
+    /// Whether the run has a [story](super::story), which lists its faults.
+    pub(crate) is_of_workers: bool,
+    /// The cause, if the story has settled it.
+    pub(crate) cause: Option<Cause>,
 }
 
 impl Evidence {
@@ -154,6 +159,17 @@ pub(super) fn derive(
     log: &Accesses<'_>,
     simulated: Option<(&mut Rerun<'_>, &SideEffects)>,
 ) -> Derivation {
+    if let Some(cause) = evidence.cause {
+        let mut steps = BTreeSet::from_iter(cause.facts.iter().flat_map(Fact::steps));
+        if let PropertyInput::Steps(counted) = input {
+            steps.extend(counted);
+        }
+        return Derivation {
+            cause,
+            steps,
+            ..Derivation::default()
+        };
+    }
     let window_start = evidence.window_start_step().filter(|_| evidence.is_judged);
     let mut found = derive_from_effects(input, evidence, trace, log, simulated);
     if let Some(window_start) = window_start {
@@ -174,13 +190,15 @@ fn derive_from_effects(
     let effects = find_effects(input, evidence, trace, log);
     let last = effects.steps.last().copied();
     let victim = last.filter(|step| is_victim(trace, events, *step));
+    let has_story = effects.evidence.is_of_workers;
+    let explain_by_fault = || (!has_story).then(|| faults::explain(&effects, log))?;
     let mut found = match (input, victim) {
         (PropertyInput::Other, _) => return Derivation::default(),
         (PropertyInput::Leak, _) => Derivation::default(),
         (PropertyInput::Cycle(kinds), _) => races::anomaly(kinds, log),
         (PropertyInput::Waits, _) => waits::remaining(trace, events),
         (_, Some(victim)) => waits::deadlock(trace, log, victim),
-        _ => faults::explain(&effects, log).unwrap_or_else(|| {
+        _ => explain_by_fault().unwrap_or_else(|| {
             races::explain(&effects, log, || {
                 let found = rerun.map(|rerun| rerun.reorder(&effects.steps, &trace.local_steps));
                 found.unwrap_or_default()
@@ -232,7 +250,9 @@ fn derive_from_effects(
     if found.steps.is_empty() && found.cause.facts.is_empty() {
         return found;
     }
-    faults::add_unmentioned(&mut found.cause.facts, events);
+    if !has_story {
+        faults::add_unmentioned(&mut found.cause.facts, events);
+    }
     let mentioned = found.cause.facts.iter().flat_map(Fact::steps);
     found.steps.extend(mentioned);
     found

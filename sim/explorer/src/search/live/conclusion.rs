@@ -14,17 +14,18 @@ use super::judge::{Control, Tally, Unknown};
 use super::runner::Runner;
 use super::series::{Gaps, Halt, SavedEpisodes, SeriesRun, WorkerProfile};
 use super::simulator::{Simulator, Statements};
-use super::story::{self, KeySteps};
+use super::story::{self, StalledWorker};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::program::LiveProgram;
 use crate::property::check::PropertyKind;
+use crate::recorder::story::Steps;
 
 /// The result of a series.
 pub(crate) struct Concluded {
     pub(crate) found: Exploration,
-    /// If the series has found a violation, the steps that its report must show, and its episodes.
-    pub(crate) counterexample: Option<(KeySteps, SavedEpisodes)>,
+    /// If the series has found a violation, the worker that has stalled in it, if any, and its episodes.
+    pub(crate) counterexample: Option<(Option<StalledWorker>, SavedEpisodes)>,
 }
 
 /// Returns the result of a series that has ended because of `halt`, or has run all its episodes. A
@@ -68,16 +69,22 @@ pub(crate) fn conclude(
             }
             let finding = &*failure.finding;
             tally.add_violation(finding);
-            let violation = run.runner.replay(&failure.steps, finding.excused_jobs)?;
+            let mut violation = run.runner.replay(&failure.steps, finding.excused_jobs)?;
+            let exploration = &mut *run.runner.exploration;
+            if exploration.records_traces {
+                let steps = [&failure.steps[..], &failure.later_steps].concat();
+                let faults = story::lasting_faults(run.judge.roster(), &failure.history);
+                exploration.add_story(&mut violation, Steps::Choices(&steps), &faults);
+            }
             let episode = tally.counts.episodes;
-            let story = story::tell(
+            let (remarks, stall) = story::tell(
                 run.judge.roster(),
                 (&failure.history, finding),
                 &violation,
                 (series.number, episode),
             );
-            counterexample = Some((story.steps, SavedEpisodes::of(&failure, series, episode)));
-            notes.splice(0..0, story.notes);
+            counterexample = Some((stall, SavedEpisodes::of(&failure, series, episode)));
+            notes.splice(0..0, remarks);
             notes.extend(invalid_sql.map(Note::coverage));
             violation.into()
         }

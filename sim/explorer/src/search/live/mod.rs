@@ -142,9 +142,9 @@ impl Explorer {
             counterexample = concluded.counterexample;
             Ok(concluded.found)
         })?;
-        let (key_steps, episodes) = counterexample.unzip();
-        if let Some(violation) = found.verdict.violation_mut() {
-            story::highlight(violation, &key_steps.unwrap_or_default());
+        let (stall, episodes) = counterexample.unzip();
+        if let Some((violation, stall)) = found.verdict.violation_mut().zip(stall.flatten()) {
+            story::restate(violation, &stall);
         }
         found.scope.has_programs = true;
         found.scope.has_virtual_time = true;

@@ -1,51 +1,56 @@
-//! Describes a counterexample of the live mode in notes, and selects the steps to show. Most steps
-//! of such a run are polls that find nothing, and are hidden.
+//! Describes a counterexample of the live mode in notes, and supplies what its
+//! [story](rowlock_model::story) needs from the history of the run.
 
-use std::collections::BTreeSet;
-
-use rowlock_model::cause::{Cause, Fact};
-use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS};
-use rowlock_model::live::ENQUEUE;
-use rowlock_model::note::{Note, Setting};
+use rowlock_model::Property;
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::fault::FaultKind;
+use rowlock_model::note::Note;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
-use rowlock_model::sql_text::Verb;
+use rowlock_model::story::{self, Entry, Fault, Happening};
 use rowlock_model::verdict::Violation;
-use rowlock_model::{Outcome, Property};
 
-use super::catalog::backlog::{BacklogFacts, waiting_jobs};
-use super::history::{Doubt, History, InjectedFault};
+use super::catalog::backlog::waiting_jobs;
+use super::history::{History, InjectedFault, Record};
 use super::judge::Finding;
 use super::plan::{Injection, Moment, Plan};
 use super::roster::Roster;
 use super::time::{NOTABLE_LATENESS, SECOND, duration};
-use crate::recorder::start_of;
 
-/// How many reported events and writes a report shows from the end of a run (`LAST_STEPS`), and
-/// from the worker that suffered the fault on each side of that fault (`STEPS_AROUND_FAULT`).
-const LAST_STEPS: usize = 3;
-const STEPS_AROUND_FAULT: usize = 2;
-
-/// The notes on a counterexample, and the steps that they are about.
-pub(crate) struct Story {
-    pub(crate) notes: Vec<Note>,
-    pub(crate) steps: KeySteps,
+/// A worker that is alive, but takes no job.
+pub(crate) struct StalledWorker {
+    label: String,
+    /// The fault that has stalled it, such as `a dropped connection`.
+    fault: &'static str,
 }
 
-/// The steps of a counterexample that a reader must see.
-#[derive(Default)]
-pub(crate) struct KeySteps {
-    /// The indexes of the steps that the notes mention by number.
-    named: Vec<usize>,
-    /// The indexes of the last events and writes of the run, and of those of the faulted worker
-    /// around its fault. They are shown if the steps that handled the affected job are not known,
-    /// as when the setup has added the jobs.
-    recent: Vec<usize>,
-    /// Whether the faults of the run are outages. The sessions that they end are then not listed.
-    has_outage: bool,
-    /// The label of the stalled worker, if there is one, and the fault that has stalled it.
-    stall: Option<(String, &'static str)>,
+/// Returns the faults of a run that last for some time, with the server's times. The others can be seen in its steps.
+pub(crate) fn lasting_faults(roster: &Roster, history: &History) -> Vec<Entry> {
+    let faults = history.summary().faults.iter().enumerate();
+    let entry = |(at, injected): (usize, &InjectedFault)| {
+        let fault = match injected.fault.injection {
+            Injection::Pause => Fault::Pause,
+            Injection::SlowReply => Fault::SlowReply,
+            Injection::SlowStatement => Fault::SlowStatement,
+            Injection::Outage(form) if form.is_total => Fault::Outage,
+            Injection::Outage(_) => Fault::Unreachable,
+            Injection::Shutdown => Fault::Shutdown,
+            Injection::Crash | Injection::Drop(_) | Injection::Kill(_) => return None,
+        };
+        let mut entries = history.entries().iter();
+        let end = entries.find(|entry| matches!(entry.record, Record::FaultEnded(it) if it == at));
+        let moment = |step, micros| story::Moment { step, micros };
+        Some(Entry {
+            at: moment(injected.step, injected.since),
+            until: end.map(|end| moment(end.steps, end.micros)),
+            worker: roster.name(injected.worker).to_string(),
+            connection: None,
+            adds_job: None,
+            statement: None,
+            what: Happening::Fault(fault),
+        })
+    };
+    faults.filter_map(entry).collect()
 }
 
 /// Describes a fault, such as "`worker-1` pauses for 16 min after step 31".
@@ -100,30 +105,6 @@ fn describe(roster: &Roster, injected: &InjectedFault, end_micros: i64) -> Strin
     }
 }
 
-/// Describes a worker that has taken no job since it came into doubt. `last` is the index of its
-/// last statement in the counterexample, and `is_silent` says that it has sent none after that.
-fn describe_doubt(label: &str, doubt: Doubt, last: Option<usize>, is_silent: bool) -> String {
-    let mut text = match doubt.refusals {
-        _ if !doubt.has_lost_connection => {
-            format!("`{label}` was running when another worker shut down")
-        }
-        0 => format!("`{label}` lost a connection"),
-        1 => format!("`{label}` was refused once"),
-        count => format!("`{label}` was refused {count} times"),
-    };
-    text += ", and has finished no new job since; it is still alive, so nothing restarts it";
-    if let Some(last) = last.filter(|_| is_silent) {
-        text += &format!("; its last statement was in step {}", last + 1);
-    }
-    text
-}
-
-fn last_statement(events: &[Event], worker: usize) -> Option<usize> {
-    events
-        .iter()
-        .rposition(|event| is_action_of(event, worker) && event.action().is_none())
-}
-
 /// Returns whether an event is a step of this process that sends or reports something.
 fn is_action_of(event: &Event, process: usize) -> bool {
     matches!(event.choice, Choice::Step(own, _) if usize::from(own.0) == process)
@@ -137,26 +118,8 @@ fn is_action_of(event: &Event, process: usize) -> bool {
         )
 }
 
-/// Returns whether a step completes a statement such as `UPDATE`, even one that matches no row.
-fn is_write(event: &Event) -> bool {
-    matches!(&event.outcome, Some(Outcome::Done(result)) if Verb::of_tag(&result.tag).is_write())
-}
-
-/// Returns whether a step does work on a job: it reports an event, calls a service, or changes
-/// rows. `commits` says whether the step has committed changes. In that case a query that returns
-/// rows counts too, because it may have changed them in a function or a subquery.
-fn is_work(event: &Event, commits: bool) -> bool {
-    match (event.action(), &event.outcome) {
-        (Some(action), _) => action.is_effect(),
-        (None, Some(Outcome::Done(result))) if event.statement.is_some() => {
-            (is_write(event) && result.affected > 0) || (commits && !result.rows.is_empty())
-        }
-        (None, _) => false,
-    }
-}
-
 /// Returns the notes that describe a counterexample of the live mode, such as its fault and its
-/// late timers, and the steps that the report must show. `violation` is the replay of the run with this
+/// late timers, and its stalled worker, if it has one. `violation` is the replay of the run with this
 /// `history` and `finding`, which may have been shrunk. `series` and `episode` are the numbers of those in
 /// which the violation was first found.
 pub(crate) fn tell(
@@ -164,37 +127,21 @@ pub(crate) fn tell(
     (history, finding): (&History, &Finding),
     violation: &Violation,
     (series, episode): (u32, u64),
-) -> Story {
+) -> (Vec<Note>, Option<StalledWorker>) {
     let summary = history.summary();
     let age = summary.backlog_age();
     let events = &violation.schedule.events;
     let mut notes = Vec::new();
-    let is_work = |at: &usize| is_work(&events[*at], summary.commits.contains(at));
-    let mut named = Vec::new();
-    let mut steps = Vec::from_iter((0..events.len()).rev().filter(is_work).take(LAST_STEPS));
-    let is_event = |at: &usize| matches!(events[*at].action(), Some(ClientAction::Report(_)));
-    steps.extend((0..events.len()).rev().filter(is_event).take(LAST_STEPS));
     let mut injected_faults = summary.faults.clone();
     injected_faults.retain(|injected| injected.step < events.len() || injected.after.is_some());
     let mut text = format!("found in episode {episode} of series {series}; ");
     if let Some((last, earlier)) = injected_faults.split_last() {
         let mut injected = last.clone();
         let before = &events[..injected.step.min(events.len())];
-        let is_own = |at: &usize| is_action_of(&events[*at], injected.worker);
-        let work = (0..before.len()).rev().filter(is_own).filter(is_work);
-        steps.extend(work.take(STEPS_AROUND_FAULT));
-        if injected.fault.is_delay() {
-            // A write that matches no row often shows that the worker has lost its claim meanwhile.
-            let later = (before.len()..events.len()).filter(is_own);
-            let attempts = later.filter(|at| is_work(at) || is_write(&events[*at]));
-            steps.extend(attempts.take(STEPS_AROUND_FAULT));
-        }
         let previous = before
             .iter()
             .rposition(|e| is_action_of(e, injected.worker));
         injected.after = injected.after.or(previous);
-        named.extend(injected.after);
-        named.extend((!injected.fault.is_delay()).then_some(injected.step));
         let mut fault = describe(roster, &injected, finding.end.micros);
         if summary.plans.iter().any(Plan::has_late_start) {
             fault += ", and one worker starts late";
@@ -223,43 +170,21 @@ pub(crate) fn tell(
     if lateness >= NOTABLE_LATENESS {
         text += &format!(", and timers fire up to {} late", duration(lateness));
     }
-    notes.push(if finding.fault == Some(FaultKind::Delay) {
-        Note::hint(text + "; ").setting(Setting::MaxDelay, " limits such delays")
-    } else {
-        Note::hint(text)
-    });
+    notes.push(Note::hint(text));
     if let Some(jobs @ 2..) = summary.plans.first().map(waiting_jobs) {
-        let mut text = format!("{jobs} jobs are waiting when the workers start");
-        let is_age_irrelevant = age == 0;
-        if is_age_irrelevant
-            && BacklogFacts::of(history).has_taken(jobs)
-            && finding.property.is_stated_as(ONLY_A_FAULT_REPEATS)
-        {
-            text += "; if a worker claims more jobs than it can start at once, check that their \
-                     leases last until the last job is finished";
-        }
-        notes.push(Note::hint(text));
+        notes.push(Note::hint(format!(
+            "{jobs} jobs are waiting when the workers start"
+        )));
     }
-    notes.extend(finding.wait_micros.map(|micros| {
-        Note::hint(match micros {
-            ..SECOND => "after the last step, every worker has ended or waits forever".to_owned(),
-            _ => format!(
-                "after the last step, the workers ran for another {}, and the property was still \
-                 violated",
-                duration(micros)
-            ),
-        })
-    }));
+    if finding.wait_micros.is_some() && summary.lateness > lateness.max(NOTABLE_LATENESS) {
+        notes.push(Note::hint(format!(
+            "while the job was waiting, Rowlock let timers fire up to {} late, so the times between polls \
+             are longer than the code asks for",
+            duration(summary.lateness)
+        )));
+    }
     let stall = finding.stall.map(|stall| {
         let label = roster.name(stall.worker);
-        let last = last_statement(events, stall.worker);
-        named.extend(last);
-        notes.push(Note::hint(describe_doubt(
-            label,
-            stall.doubt,
-            last,
-            stall.last_statement < events.len(),
-        )));
         let crashed = events
             .iter()
             .filter(|event| matches!(event.choice, Choice::Crash(_)));
@@ -279,87 +204,17 @@ pub(crate) fn tell(
         } else {
             "the shutdown of another worker"
         };
-        (label.to_string(), fault)
+        let label = label.to_string();
+        StalledWorker { label, fault }
     });
-    if let Some(last) = injected_faults.last() {
-        let worker = finding.stall.map_or(last.worker, |stall| stall.worker);
-        let is_shown = |event: &Event| match event.action() {
-            Some(ClientAction::Disrupt(stage)) => {
-                *stage != Disruption::ServerStarts && is_action_of(event, worker)
-            }
-            _ => false,
-        };
-        named.extend((last.step..events.len()).filter(|at| is_shown(&events[*at])));
-    }
-    if finding.wait_micros.is_some() && stall.is_none() {
-        // If a fault strikes during a job, a worker that still polls is probably not the cause.
-        let doubts = &summary.doubts;
-        for (&worker, &doubt) in doubts.disconnected() {
-            let is_before_fault =
-                |last: &usize| injected_faults.iter().any(|fault| *last < fault.step);
-            let is_silent = doubts
-                .last_statements
-                .get(&worker)
-                .is_some_and(is_before_fault);
-            let has_struck_no_job = injected_faults
-                .iter()
-                .all(|injected| injected.trigger.place().is_none());
-            if is_silent || has_struck_no_job {
-                let label = roster.name(worker);
-                let last = last_statement(events, worker);
-                named.extend(last);
-                notes.push(Note::hint(describe_doubt(label, doubt, last, is_silent)));
-            }
-        }
-    }
-    let steps = KeySteps {
-        stall,
-        named,
-        recent: steps,
-        has_outage: finding.fault == Some(FaultKind::Outage),
-    };
-    Story { notes, steps }
+    (notes, stall)
 }
 
-/// Adds `steps` to the events that the report of a counterexample shows. It also removes the clock
-/// advances from those events and from the faults in the cause, since a worker's polls are
-/// separated by many irrelevant ones. If a worker has stalled, the violation is restated as that.
-pub(crate) fn highlight(violation: &mut Violation, steps: &KeySteps) {
-    let events = &violation.schedule.events;
-    let is_omitted = |at: &usize| match events[*at].choice {
-        Choice::Advance(_) => true,
-        Choice::Kill(_) => steps.has_outage,
-        _ => false,
-    };
-    let mut relevant = BTreeSet::from_iter(violation.relevant_events.iter().copied());
-    let writes_job = |at: &usize| {
-        let event = &events[*at];
-        event.action().is_none() && event.actor.split('/').next() == Some(ENQUEUE)
-    };
-    if !relevant.iter().any(writes_job) {
-        relevant.extend(&steps.recent);
-    }
-    relevant.extend(&steps.named);
-    if let Some(trace) = &mut violation.trace {
-        let facts = &mut trace.cause.facts;
-        facts.retain(|fact| !matches!(fact, Fact::Fault(at) if is_omitted(at)));
-        relevant.extend(facts.iter().flat_map(Fact::steps));
-    }
-    relevant.retain(|at| *at < events.len() && !is_omitted(at));
-    // The step in which a pooler assigns a server connection shows only the result of a statement,
-    // so the step that sent its SQL is added too.
-    let is_route = |at: &usize| matches!(events[*at].choice, Choice::Route(..));
-    let routes = Vec::from_iter(relevant.iter().copied().filter(is_route));
-    relevant.extend(routes.into_iter().map(|at| start_of(events, at)));
-    violation.relevant_events = relevant.into_iter().collect();
-    // The replays that explain the run have needed the end condition as its property.
-    if let Some((worker, fault)) = &steps.stall {
-        violation.property = Property::Stalled;
-        violation.detail = format!("{worker} takes no job after {fault}; {}", violation.detail);
-        // The last job and the crashes of the other workers only serve to test this one.
-        violation.output.retain(|(label, _)| label == worker);
-        if let Some(trace) = &mut violation.trace {
-            trace.cause = Cause::default();
-        }
-    }
+/// Restates the violation of an end condition as the stall of a worker. The replays that explain the run need
+/// the end condition as its property, so this comes after them.
+pub(crate) fn restate(violation: &mut Violation, StalledWorker { label, fault }: &StalledWorker) {
+    violation.property = Property::Stalled;
+    violation.detail = format!("{label} takes no job after {fault}; {}", violation.detail);
+    // The last job and the crashes of the other workers only serve to test this one.
+    violation.output.retain(|(worker, _)| worker == label);
 }

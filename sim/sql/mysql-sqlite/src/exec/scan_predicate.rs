@@ -1,6 +1,8 @@
 //! Captures the predicate of a scan, so that it can later be evaluated against rows that the scan
 //! did not see.
 
+mod explain;
+
 use std::cmp::Ordering;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,6 +30,10 @@ struct RowExpr {
     expr: Option<Expr>,
     /// The columns of the row that it reads.
     columns: Vec<usize>,
+    /// Whether it reads another row of its own query, or has a subquery.
+    is_joined: bool,
+    /// Whether it reads a row of an enclosing query.
+    is_correlated: bool,
 }
 
 /// The captured predicate of a scan.
@@ -93,8 +99,14 @@ impl<S: Storage> Executor<'_, S> {
         let mut expr = expr.clone();
         let mut columns = Vec::new();
         let mut is_in_row = true;
+        let (mut is_joined, mut is_correlated) = (false, false);
         walk::expr(&mut expr, 0, &mut |e, depth| {
             let is_own = |level: &u32, entry: &u32| *level == depth && *entry as usize == own_entry;
+            is_joined |= depth > 0 || matches!(e, Expr::Quantified { .. });
+            if let Expr::Column { level, entry, .. } = &*e {
+                is_joined |= !is_own(level, entry);
+                is_correlated |= *level > depth;
+            }
             match &*e {
                 Expr::Column {
                     level,
@@ -117,6 +129,8 @@ impl<S: Storage> Executor<'_, S> {
         RowExpr {
             expr: is_in_row.then_some(expr),
             columns,
+            is_joined,
+            is_correlated,
         }
     }
 
@@ -174,9 +188,12 @@ impl CapturedPredicate {
             self.compare_to_last(&row.values)
                 .is_none_or(Ordering::is_le)
         });
-        ScanPredicate::new(&format!("{self:?}"), move |row| {
-            self.observe_row(&self.in_time_zone(row))
+        let captured = Rc::new(self);
+        let explained = Rc::clone(&captured);
+        ScanPredicate::new(&format!("{captured:?}"), move |row| {
+            captured.observe_row(&captured.in_time_zone(row))
         })
+        .explained_by(move |row| explained.explain(&explained.in_time_zone(row)))
     }
 
     /// Converts a stored row to the session's time zone.

@@ -106,19 +106,15 @@ pub(crate) struct Finding {
 pub(crate) struct Stall {
     pub(crate) worker: usize,
     pub(crate) doubt: Doubt,
-    /// The index of the step with the worker's last statement that has not failed.
-    pub(crate) last_statement: usize,
 }
 
 impl Stall {
     /// Describes the suspect of the latest episode, if there is one that is still in doubt.
     pub(super) fn of_suspect(summary: &Summary) -> Option<Stall> {
         let worker = summary.plan().suspect()?;
-        let last = summary.doubts.last_statements.get(&worker);
         Some(Stall {
             worker,
             doubt: *summary.doubts.workers.get(&worker)?,
-            last_statement: last.copied().unwrap_or_default(),
         })
     }
 }

@@ -11,7 +11,6 @@ use crate::search::live::history::{Ending, Record, Strike};
 use crate::search::live::judge::{ControlResult, Finding, Judgment, Unknown};
 use crate::search::live::plan::{Order, Plan, Punctuality};
 use crate::search::live::runner::Runner;
-use crate::search::live::story::{self, KeySteps};
 use crate::search::live::time::{FINAL_SETTLING, duration};
 
 impl<R: Runner> SeriesRun<'_, R> {
@@ -76,8 +75,18 @@ impl<R: Runner> SeriesRun<'_, R> {
 
     /// Ends the current run, and keeps it as the evidence for `finding`.
     fn failure(&mut self, finding: Box<Finding>) -> Box<Failure> {
+        let steps = self.runner.steps();
+        // A stalled worker is restarted once its job is overdue, which hides the state that matters.
+        let mut entries = self.judge.history().last_episodes(1).iter();
+        let overdue = entries.find(|entry| matches!(entry.record, Record::Overdue(_)));
+        let verdict = match overdue {
+            _ if finding.wait_micros.is_none() => finding.end.steps,
+            Some(entry) => entry.steps,
+            None => steps.len(),
+        };
         Box::new(Failure {
-            steps: self.runner.steps()[..finding.end.steps].to_vec(),
+            steps: steps[..finding.end.steps].to_vec(),
+            later_steps: steps[finding.end.steps..verdict].to_vec(),
             history: self.judge.end_run(),
             finding,
         })
@@ -193,7 +202,8 @@ impl<R: Runner> SeriesRun<'_, R> {
         example
             .relevant_events
             .extend(last_fault.filter(|at| *at < steps).max());
-        story::highlight(&mut example, &KeySteps::default());
+        example.relevant_events.sort_unstable();
+        example.relevant_events.dedup();
         let row = self.judge.tally.faults.row(self.series.fault);
         row.add_repetition(Repetition {
             pause_ms: None,

@@ -72,6 +72,8 @@ pub(crate) struct Failure {
     pub(crate) history: History,
     /// The steps of the counterexample.
     pub(crate) steps: Vec<Choice>,
+    /// For a lost job, the steps from there up to the verdict, which are mostly polls.
+    pub(crate) later_steps: Vec<Choice>,
 }
 
 /// Why a series does not go on.

@@ -1,0 +1,266 @@
+//! Derives the [story](JobStory) of a job from a run of workers.
+//!
+//! * `log` replays the whole run, and keeps a small record of each step instead of the server's state.
+//! * `run` indexes that log by statement, transaction and row. `statements` tells the statements apart, and
+//!   `values` converts rows and conditions into the types of a story.
+//! * `subject` finds the rows that the story follows.
+//! * `entries`, `searches` and `workers` derive the three parts.
+//! * `takeover` has the only rule that names a cause. Do not add another: such rules have not carried over to
+//!   new bugs, whereas the recorded facts do.
+
+mod entries;
+mod log;
+mod run;
+mod searches;
+mod statements;
+mod subject;
+mod takeover;
+mod values;
+mod workers;
+
+use std::collections::BTreeMap;
+
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::interrupt;
+use rowlock_model::Property;
+use rowlock_model::call_stack::CallStack;
+use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
+use rowlock_model::fault::{NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS};
+use rowlock_model::observed::{Observed, ObservedInput};
+use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::story::{Datum, Entry, Fate, Fault, Happening, JobStory};
+use rowlock_model::verdict::Violation;
+
+use self::log::Log;
+pub(crate) use self::log::Steps;
+use self::run::Run;
+use self::subject::Narrator;
+pub(crate) use self::subject::Subject;
+use super::stacks::RoutineLocator;
+use crate::explorer::ActiveExploration;
+use crate::property::check::PropertyKind;
+
+/// A story, with what else the replay of its run has found.
+pub(crate) struct Told {
+    pub(crate) story: JobStory,
+    /// The call stack of each step that has one.
+    stacks: BTreeMap<usize, CallStack>,
+}
+
+impl ActiveExploration {
+    /// Derives the story of a job from any run of workers, whether it has passed or failed. `steps` begin in the
+    /// current state, which is restored afterward. The programs are run once more to find their source lines.
+    ///
+    /// `faults` has the faults of the run that last for some time, such as pauses, with the server's times.
+    /// Those cannot be seen in the steps. Returns `None` if the steps cannot be repeated.
+    pub(crate) fn job_story(
+        &mut self,
+        steps: Steps<'_>,
+        faults: &[Entry],
+        subject: &Subject,
+    ) -> Option<Told> {
+        interrupt::suspended(|| {
+            let (mut log, mut requests) = Log::replay(&mut self.global, steps)?;
+            log.faults.extend_from_slice(faults);
+            if subject.fate == Fate::Lost {
+                // Running the programs through all later polls would take the budget of the remaining rows.
+                let last = log.last_news();
+                requests.origins.retain(|(step, ..)| *step <= last);
+            }
+            log.stacks = self.stacks_of(&requests);
+            let global = &mut self.global;
+            let copy_before = &mut |step| log::server_before(global, steps, step);
+            let story = derive(&log, subject, self.routine_locator.as_ref(), copy_before);
+            let stacks = log.stacks;
+            Some(Told { story, stacks })
+        })
+    }
+
+    /// Adds the story and the call stacks to a counterexample of workers. `steps` is its whole run, which
+    /// may go on after its schedule, and `faults` is as in [`job_story`](Self::job_story).
+    pub(crate) fn add_story(
+        &mut self,
+        violation: &mut Violation,
+        steps: Steps<'_>,
+        faults: &[Entry],
+    ) {
+        let events = &violation.schedule.events;
+        let mut properties = self.checks.properties.iter();
+        let query = properties.find(|query| violation.property.is_stated_as(&query.name));
+        let mut counted = violation.relevant_events.clone();
+        let fate = match query {
+            Some(query) if query.kind == PropertyKind::AtEnd => Fate::Lost,
+            Some(_) => Fate::Other,
+            None if matches!(violation.property, Property::Stated(_)) => fate(events, &counted),
+            None => {
+                counted.extend(events.len().checked_sub(1));
+                Fate::Other
+            }
+        };
+        let subject = Subject {
+            job: None,
+            fate,
+            counted,
+            query: query.map(|query| query.sql.clone()),
+        };
+        if let Some(mut told) = self.job_story(steps, faults, &subject) {
+            told.stacks.retain(|step, _| *step < events.len());
+            violation.stacks = told.stacks;
+            violation.story = Some(Box::new(told.story));
+        }
+    }
+
+    /// Adds the story to a counterexample of a search, if its programs are workers. Programs that exit count
+    /// as workers only if one has taken a row over from another.
+    pub(super) fn add_story_of_search(&mut self, violation: &mut Violation) {
+        let config = &self.global.config;
+        let is_of_workers = config.has_lasting_workers;
+        let schedule = violation.schedule.clone();
+        let mut choices = schedule.events.iter().map(|event| event.choice);
+        let may_have_takeover =
+            config.has_programs && choices.any(|choice| matches!(choice, Choice::Advance(1..)));
+        if config.is_live
+            || !matches!(violation.property, Property::Stated(_))
+            || !(is_of_workers || may_have_takeover)
+        {
+            return;
+        }
+        self.add_story(violation, Steps::Schedule(&schedule), &[]);
+        let is_unwanted = |story: &mut Box<JobStory>| !is_of_workers && story.takeover.is_none();
+        violation.story.take_if(is_unwanted);
+    }
+}
+
+/// Adds the story to a violation of the contract of a job queue that a real server has shown.
+pub(super) fn add_observed(violation: &mut Violation, observed: &Observed) {
+    let fate = if violation.property.is_stated_as(NO_JOB_IS_LOST) {
+        Fate::Lost
+    } else if violation.property.is_stated_as(ONLY_A_FAULT_REPEATS) {
+        Fate::Repeated
+    } else {
+        return;
+    };
+    let counted = match &observed.property_input {
+        ObservedInput::Steps(steps) => steps.clone(),
+        _ => Vec::new(),
+    };
+    let subject = Subject {
+        fate,
+        counted,
+        ..Subject::default()
+    };
+    let log = Log::observed(violation, observed);
+    violation.story = Some(Box::new(derive(&log, &subject, None, &mut |_| None)));
+}
+
+/// Returns what the steps that a monitor has `counted` toward its violation say about the job.
+fn fate(events: &[Event], counted: &[usize]) -> Fate {
+    let texts = counted
+        .iter()
+        .filter_map(|at| events[*at].action()?.effect_text());
+    let is_added = |at: &usize| subject::added_job(&events[*at]).is_some();
+    match &Vec::from_iter(texts)[..] {
+        [] if counted.iter().all(is_added) => Fate::Lost,
+        [earlier @ .., last] if earlier.contains(last) => Fate::Repeated,
+        _ => Fate::Other,
+    }
+}
+
+/// `copy_before` returns a copy of the server, without sessions, from just before a step.
+fn derive(
+    log: &Log,
+    subject: &Subject,
+    locator: Option<&RoutineLocator>,
+    copy_before: &mut dyn FnMut(usize) -> Option<BoxedEngine>,
+) -> JobStory {
+    let run = Run::new(log);
+    let narrator = Narrator::new(&run, subject, locator);
+    let (entries, earlier_faults) = narrator.entries();
+    let is_lost = subject.fate == Fate::Lost;
+    let takeover = (!is_lost).then(|| narrator.takeover(&entries, copy_before));
+    JobStory {
+        job: narrator.job,
+        fate: subject.fate,
+        is_simulated: log.server.is_some(),
+        end: narrator.moment(log.steps.len().saturating_sub(1)),
+        rows: narrator.rows(),
+        takeover: takeover.flatten(),
+        entries,
+        earlier_faults,
+        searches: if is_lost {
+            narrator.searches()
+        } else {
+            Vec::new()
+        },
+        workers: narrator.workers(),
+    }
+}
+
+/// Returns the cause of a violation with a story, or `None` if it is to be derived from the reads and writes,
+/// as that of a race is. The cause is empty if the story must speak for itself.
+pub(super) fn cause(violation: &Violation) -> Option<Cause> {
+    let story = violation.story.as_deref()?;
+    if !matches!(violation.property, Property::Stated(_)) {
+        return None;
+    }
+    if let Some(fact) = expiry(story, &violation.schedule.events) {
+        return Some(Cause {
+            pattern: Some(Pattern::ExpiredLease),
+            facts: vec![fact],
+            ..Cause::default()
+        });
+    }
+    // After a crash or a lost connection, a read that has missed a write is rarely the bug.
+    let is_failure = |entry: &Entry| match entry.what {
+        Happening::Fault(Fault::Pause | Fault::SlowReply | Fault::SlowStatement) => false,
+        Happening::Fault(_) => entry.at.micros >= 0,
+        _ => false,
+    };
+    (story.fate == Fate::Lost || story.entries.iter().any(is_failure)).then(Cause::default)
+}
+
+/// Returns the takeover of a story as a fact, from which the advice on leases is derived.
+fn expiry(story: &JobStory, events: &[Event]) -> Option<Fact> {
+    let takeover = story.takeover.as_ref()?;
+    let (claim, taken) = (takeover.claim.at.step, takeover.taker.at.step);
+    let mut between = events.get(claim..taken)?.iter();
+    let advance = between.rposition(|event| matches!(event.choice, Choice::Advance(1..)))?;
+    let row = &story.rows[takeover.row];
+    let key = row.key.iter().filter_map(|cell| match &cell.value {
+        Datum::Literal(text) => Some((cell.column.clone(), text.trim_matches('\'').to_owned())),
+        Datum::Micros(_) => None,
+    });
+    let is_inserted = row.initial.is_none()
+        && (row.versions.get(1)).is_none_or(|second| second.since.step >= taken);
+    Some(Fact::Expired {
+        claim: Change {
+            step: claim,
+            kind: if is_inserted {
+                ChangeKind::Insert
+            } else {
+                ChangeKind::Update
+            },
+            table: row.table.clone(),
+            key: key.collect(),
+        },
+        advance: claim + advance,
+        takeover: taken,
+    })
+}
+
+/// Adds the steps of its story to those on which a violation depends.
+pub(super) fn mark_steps(violation: &mut Violation) {
+    let Some(story) = &violation.story else {
+        return;
+    };
+    let events = &violation.schedule.events;
+    let steps = story.entries.iter().map(|entry| entry.at.step);
+    let steps = steps.filter(|at| {
+        let event = events.get(*at);
+        event.is_some_and(|event| !matches!(event.choice, Choice::Advance(_)))
+    });
+    let relevant = &mut violation.relevant_events;
+    relevant.extend(steps.flat_map(|at| [super::start_of(events, at), at]));
+    relevant.sort_unstable();
+    relevant.dedup();
+}
