@@ -309,7 +309,7 @@ impl Judge {
     }
 
     /// Returns whether a job that is still waiting at the time `now` is no sign of a bug, because it may be
-    /// waiting for a worker that a rule has stopped, or that starts late.
+    /// waiting for the end of a fault, or for a worker that a rule has stopped or that starts late.
     fn expects_waiting(&self, now: i64) -> bool {
         let summary = self.summary();
         let episode = &summary.episode;
@@ -320,7 +320,11 @@ impl Judge {
         let awaits_other = summary.has_stopped_workers()
             && episode.overdue.is_none()
             && (!episode.has_planned_crash || is_standby);
-        awaits_other || summary.awaits_start(now)
+        let lasting = [FaultKind::Delay, FaultKind::Outage];
+        let awaits_end = lasting
+            .into_iter()
+            .any(|kind| summary.ongoing(kind).is_some());
+        awaits_other || awaits_end || summary.awaits_start(now)
     }
 
     /// Returns the finding of a run that violates `property` at the point `end`.

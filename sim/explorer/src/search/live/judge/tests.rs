@@ -520,6 +520,8 @@ fn the_end_of_the_budget_is_suspicious_unless_the_job_waits_for_a_stopped_worker
     };
     assert!(is_suspicious(first_job()));
     assert!(!is_suspicious(first_job().handle(0)));
+    assert!(!is_suspicious(first_job().strike(FaultKind::Delay)));
+    assert!(is_suspicious(first_job().strike(FaultKind::Crash)));
 
     let late_start = || first_job().and(Record::Postponed(Postponement::Until(HOUR)));
     assert!(!is_suspicious(late_start()));
