@@ -195,6 +195,10 @@ impl Page<'_> {
     fn mention(&self, sent: &Sent) -> String {
         let sql = self.words.sql(&sent.sql);
         match &sent.source {
+            // One line of a library often sends all of its statements.
+            Some(source) if source.library.is_some() => {
+                format!("`{}` ({})", truncate(&sql, 50), place(source))
+            }
             Some(source) => place(source),
             None if self.quoted.contains(&sent.id) => format!("`{}`", truncate(&sql, 50)),
             None => format!("`{sql}`"),

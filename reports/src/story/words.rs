@@ -37,6 +37,15 @@ pub(crate) fn time(micros: i64) -> String {
 pub(crate) fn place(source: &Source) -> String {
     let line = format!("{}:{}", source.file, source.line);
     match &source.library {
+        // No code of the user is on the stack, so the line is itself in the library.
+        Some(library)
+            if library
+                .split(", ")
+                .next()
+                .is_some_and(|it| line.ends_with(it)) =>
+        {
+            library.clone()
+        }
         Some(library) => format!("{line} (through {library})"),
         None => line,
     }

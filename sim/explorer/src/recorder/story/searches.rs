@@ -289,6 +289,10 @@ impl<'a> Narrator<'a> {
         }
         let table = run.chains[chain].table;
         let is_read = call.reads.iter().any(|(read, _)| *read == chain);
+        // A lateral subquery is correlated, but it supplies rows instead of testing those of another scan.
+        let has_lateral = run
+            .parsed(call)
+            .any(|it| it.tokens().iter().any(|token| token.is("lateral")));
         // Each finding comes with a tier. Only those of the lowest tier are given, because the scans of the
         // others depend on their results, or concern other rows.
         let mut found: Vec<(u8, Scan)> = Vec::new();
@@ -303,7 +307,11 @@ impl<'a> Narrator<'a> {
                 } => 1,
                 Reason::Unreached => 2,
                 _ => 0,
-            } + if explanation.is_correlated { 3 } else { 0 };
+            } + if explanation.is_correlated && !has_lateral {
+                3
+            } else {
+                0
+            };
             let finding = match reason {
                 _ if !self.is_visible(scan, chain, call.end) => ScanFinding::Invisible,
                 _ if reason.is_match() != scan.predicate.evaluate(row).is_some() => {
