@@ -240,6 +240,9 @@ impl Check {
         let text = render(&report, WIDTH, false);
         let steps = work::spent() - spent_before;
         println!("{text}{steps} steps");
+        for stage in report.exploration().iter().flat_map(|it| &it.counts.stages) {
+            println!("  {}: {}", stage.activity, stage.steps);
+        }
         if let Some(violation) = report.violation() {
             stories::verify(violation);
         }

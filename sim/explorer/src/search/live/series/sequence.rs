@@ -270,7 +270,8 @@ impl<R: Runner> SeriesRun<'_, R> {
             Some(_) if !has_struck => true,
             Some(aimed) if sweep.is_core(&aimed) => spent < ends.core,
             // Other points must leave steps for the core points of later parts, and for the longest episode, since
-            // any excess is missing from the last kinds of faults. To finish the sweep saves a later series.
+            // any excess is missing from the last kinds of faults. However, a sweep that can finish with half its
+            // share again may take that from the steps of its core points, because a later series would start the workers and wait for a day again.
             Some(_) => {
                 let longest = if sweep.part() == Part::Main {
                     self.longest_estimate()
@@ -278,7 +279,10 @@ impl<R: Runner> SeriesRun<'_, R> {
                     0
                 };
                 let reserve = cost(sweep.core_episodes()) + longest;
-                spent + reserve.min(cost(sweep.episodes())) < ends.others
+                let finish = ends
+                    .core
+                    .min(ends.others.saturating_add(self.series.steps / 2));
+                spent + reserve < ends.others || spent + cost(sweep.episodes()) < finish
             }
         }
     }
