@@ -7,6 +7,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::Property;
+use crate::inspection::TableState;
+use crate::schedule::Event;
+use crate::story::JobStory;
 use crate::verdict::{Bounds, Violation};
 
 /// The name of the property of a job queue that requires each job to be handled at least once.
@@ -211,6 +214,40 @@ pub struct Repetition {
     pub example: Option<Box<Violation>>,
 }
 
+/// A run that illustrates a [row](FaultRow). It violates the property of a violated row, and has passed otherwise.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowRun {
+    /// The story of one job in the run.
+    pub story: JobStory,
+    /// The description of the violation. It is empty if the run has passed.
+    pub detail: String,
+    /// The steps of the run. They are not shown, but reveal which values in the story are secrets.
+    pub events: Vec<Event>,
+    /// Some states of the tables during the run, which serve the same purpose as `events`.
+    pub tables: Vec<TableState>,
+}
+
+impl RowRun {
+    /// Returns the run of a counterexample, or `None` if that has no story.
+    pub fn of(violation: &Violation) -> Option<RowRun> {
+        let story = violation.story.as_deref()?.clone();
+        let states = violation.trace.iter().flat_map(|trace| &trace.states);
+        let mut tables = Vec::new();
+        let mut previous = &[][..];
+        for state in states {
+            let changed = state.tables.iter().filter(|it| !previous.contains(*it));
+            tables.extend(changed.cloned());
+            previous = &state.tables;
+        }
+        Some(RowRun {
+            story,
+            detail: violation.detail.clone(),
+            events: violation.schedule.events.clone(),
+            tables,
+        })
+    }
+}
+
 /// The subject of a note in a [row](FaultRow). Most notes describe a reaction to the fault that
 /// violates no property, but that the author of a worker may not expect. The last two say why the
 /// result of the row is [unknown](FaultRow::is_unknown).
@@ -254,6 +291,9 @@ pub struct FaultRow {
     pub violated: Option<Property>,
     /// The first note on each subject.
     pub notes: BTreeMap<RowNote, String>,
+    /// A run with the result of this row. Such runs are kept only for an HTML report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<Box<RowRun>>,
 }
 
 impl FaultRow {
@@ -342,6 +382,10 @@ impl FaultTable {
             row.episodes += other.episodes;
             row.points = row.points.max(other.points);
             row.points_hit = row.points_hit.max(other.points_hit);
+            // The run of a violated row must be the one that shows its violation.
+            if row.violated.is_none() && (other.violated.is_some() || row.run.is_none()) {
+                row.run = other.run;
+            }
             row.violated = row.violated.take().or(other.violated);
             for (subject, text) in other.notes {
                 row.add_note(subject, text);

@@ -15,7 +15,7 @@ use crate::style::paint;
 use crate::terminal::{Remark, RenderOptions};
 
 /// Returns the name of the row's kind of fault, or `none`.
-fn name(row: &FaultRow) -> &'static str {
+pub(crate) fn name(row: &FaultRow) -> &'static str {
     row.fault.map_or("none", FaultKind::name)
 }
 
@@ -89,7 +89,7 @@ pub fn coverage_by_fault(table: &FaultTable) -> String {
 }
 
 /// Returns the three cells of the heading and of each row, or nothing if the table has no rows.
-fn cells(table: &FaultTable) -> Vec<[String; 3]> {
+pub(crate) fn cells(table: &FaultTable) -> Vec<[String; 3]> {
     let subject = if table.has_contract {
         "a job is handled"
     } else {

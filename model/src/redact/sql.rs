@@ -5,7 +5,10 @@
 
 use super::Secrets;
 use super::definition::Kind;
+use crate::fault::RowRun;
 use crate::inspection::TableState;
+use crate::schedule::Event;
+use crate::story::Datum;
 use crate::verdict::Violation;
 use crate::{Dialect, Outcome, QueryResult, Value, sql_text};
 
@@ -49,14 +52,7 @@ struct Target<'a> {
 impl Secrets {
     /// Adds the secrets in the statements, the results and the tables of a counterexample.
     pub fn add_violation(&mut self, violation: &Violation, dialect: Dialect) {
-        for event in &violation.schedule.events {
-            if let Some(statement) = &event.statement {
-                self.add_sql(&statement.sql, &statement.args, dialect);
-            }
-            if let Some(Outcome::Done(result)) = &event.outcome {
-                self.add_result(result);
-            }
-        }
+        self.add_events(&violation.schedule.events, dialect);
         let mut previous = &[][..];
         for state in violation.trace.iter().flat_map(|trace| &trace.states) {
             for table in state
@@ -70,6 +66,41 @@ impl Secrets {
         }
         for (_, output) in &violation.output {
             self.add_code(output);
+        }
+    }
+
+    /// Adds the secrets in the statements, the results, the tables and the output of the run of a row.
+    pub fn add_row_run(&mut self, run: &RowRun, dialect: Dialect) {
+        self.add_events(&run.events, dialect);
+        for table in &run.tables {
+            self.add_table(table);
+        }
+        // A row of a job may have been deleted before the state of its table was recorded.
+        for row in &run.story.rows {
+            let versions = row.versions.iter().flat_map(|version| &version.cells);
+            for cell in versions.chain(&row.initial).flatten() {
+                if let Datum::Literal(text) = &cell.value {
+                    let quoted = text.strip_prefix('\'').and_then(|it| it.strip_suffix('\''));
+                    if let Some(value) = quoted {
+                        let kind = Kind::of_column(&row.table, &cell.column);
+                        self.add_data(kind, &value.replace("''", "'"));
+                    }
+                }
+            }
+        }
+        for line in run.story.workers.iter().flat_map(|worker| &worker.output) {
+            self.add_code(&line.text);
+        }
+    }
+
+    fn add_events(&mut self, events: &[Event], dialect: Dialect) {
+        for event in events {
+            if let Some(statement) = &event.statement {
+                self.add_sql(&statement.sql, &statement.args, dialect);
+            }
+            if let Some(Outcome::Done(result)) = &event.outcome {
+                self.add_result(result);
+            }
         }
     }
 

@@ -106,6 +106,7 @@ impl<'a> WorkerTrials<'a> {
             }),
             guarantees: Vec::new(),
             record_traces: false,
+            keeps_row_runs: false,
             debugging: None,
             ..self.options.clone()
         };

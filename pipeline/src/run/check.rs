@@ -427,7 +427,7 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
     advice
 }
 
-/// Registers the secrets in the counterexamples of a case and in its setup, so that they are masked
+/// Registers the secrets in the runs that the report of a case shows and in its setup, so that they are masked
 /// in all output.
 pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
     let mut violations = Vec::from_iter(&exploration.plans.warnings);
@@ -435,13 +435,18 @@ pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Explor
     violations.extend(exploration.stopped_run());
     let rows = exploration.faults.rows.iter();
     violations.extend(rows.filter_map(|row| row.repetition.as_ref()?.example.as_deref()));
-    if violations.is_empty() {
+    let rows = exploration.faults.rows.iter();
+    let row_runs = Vec::from_iter(rows.filter_map(|row| row.run.as_deref()));
+    if violations.is_empty() && row_runs.is_empty() {
         return;
     }
     let case = selected.case;
     rowlock_model::redact::remember(|secrets| {
         for setup in case.setup_scripts() {
             secrets.add_sql(&setup.text, &[], case.database);
+        }
+        for run in row_runs {
+            secrets.add_row_run(run, case.database);
         }
         for violation in violations {
             if case.has_programs() {

@@ -379,8 +379,15 @@ impl<'a> Episodes<'a> {
     }
 
     /// Returns the result of all series, after the check has `used` steps of its `budget`. `has_evidence` says
-    /// whether a search has already shown that the check reaches its subject.
-    pub(super) fn result(mut self, budget: Budget, used: u64, has_evidence: bool) -> Attempt {
+    /// whether a search has already shown that the check reaches its subject, and `has_failed` whether one
+    /// has found a violation.
+    pub(super) fn result(
+        mut self,
+        budget: Budget,
+        used: u64,
+        has_evidence: bool,
+        has_failed: bool,
+    ) -> Attempt {
         let mut kinds = self.case.bounds.faults();
         kinds.retain(|kind| {
             !self.is_violated(Some(*kind)) && self.options.series.is_none() && self.may_continue()
@@ -389,9 +396,10 @@ impl<'a> Episodes<'a> {
         let sufficient = budget
             .steps()
             .and_then(|steps| sufficient_budget(steps.max(used), &remainders));
-        if let Err(failed) = self.runner {
-            return *failed;
-        }
+        let runner = match self.runner {
+            Ok(runner) => runner,
+            Err(failed) => return *failed,
+        };
         let profile = self.profile;
         let deadlines = profile.deadline_note();
         // The first decisive series gives the verdict, and a violation without a fault matters most.
@@ -426,6 +434,15 @@ impl<'a> Episodes<'a> {
             found
                 .notes
                 .push(note.setting_to(Setting::Budget, &steps.to_string(), ""));
+        }
+        if let Some(found) = attempt.found_mut()
+            && self.options.keeps_row_runs
+            && (has_failed
+                || found.verdict.violation().is_some()
+                || !self.options.discards_report_of_pass)
+        {
+            let problems = runner.add_examples(&mut found.faults, &profile);
+            found.notes.extend(problems);
         }
         attempt
     }

@@ -4,12 +4,15 @@
 //! The episodes are divided into [series](super::episodes), each of which starts the programs from the
 //! initial state. [`combine`] derives the verdict from their results.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::setup;
-use rowlock_explorer::{OnProgress, ProcessSpec, Reductions, Series, Worker, WorkerProfile};
-use rowlock_model::fault::{FaultRow, FaultTable};
+use rowlock_engine::{interrupt, setup};
+use rowlock_explorer::{
+    Example, OnProgress, ProcessSpec, Reductions, Series, Worker, WorkerProfile,
+};
+use rowlock_model::fault::{FaultRow, FaultTable, RowRun};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::{ENQUEUE, JOB_PLACEHOLDER, LiveCounts};
 use rowlock_model::note::{Note, Setting};
@@ -171,7 +174,14 @@ impl<'a> Runner<'a> {
         let _allowance = Allowance::part(task.limits.all);
         let shrinking_steps = &|| shrinking_steps(work::spent() - before);
         let attempt = catch_panic(self.scenario, || {
-            self.run_series(series, &mut profile, false, on_progress, shrinking_steps)
+            self.run_series(
+                series,
+                None,
+                &mut profile,
+                false,
+                on_progress,
+                shrinking_steps,
+            )
         });
         Finished {
             attempt,
@@ -181,13 +191,53 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Gives each row of `table` that has passed the run of its example in `profile`. These runs are not
+    /// charged to the check, and a row gets none if its example cannot be repeated. Returns a note for each
+    /// internal error, which must not change the verdict.
+    pub(super) fn add_examples(
+        &self,
+        table: &mut FaultTable,
+        profile: &WorkerProfile,
+    ) -> Vec<Note> {
+        let mut notes = Vec::new();
+        let _uncounted = super::meter::uncounted();
+        for row in &mut table.rows {
+            let Some(example) = profile.example(row).filter(|_| !interrupt::is_pending()) else {
+                continue;
+            };
+            let mut attempt = catch_panic(self.scenario, || {
+                let profile = &mut WorkerProfile::default();
+                let on_progress = &mut |_: &_| ControlFlow::Continue(());
+                self.run_series(
+                    example.series(),
+                    Some(&example),
+                    profile,
+                    false,
+                    on_progress,
+                    &|| 0,
+                )
+            });
+            if let CaseOutcome::Internal(_) = attempt.outcome {
+                let error = attempt.summary();
+                notes.push(Note::hint(format!(
+                    "the HTML report lacks a run because of a bug in Rowlock: {error}"
+                )));
+            }
+            row.run = attempt
+                .found_mut()
+                .and_then(|found| found.faults.row(row.fault).run.take());
+        }
+        notes
+    }
+
     /// Runs a series. If `sends_pings` is true, the workers' pings reach the server even in a case
     /// without faults. A series that turns out to need that, as after an idle timeout, is repeated.
-    /// If the options have a saved order, the series consists of its episodes. A counterexample is
-    /// shrunk with as many steps as a call of `shrinking_steps` then returns.
+    /// If there is an `example`, or the options have a saved order, the series consists of its episodes. A
+    /// counterexample is shrunk with as many steps as a call of `shrinking_steps` then returns.
     pub(super) fn run_series(
         &self,
         series: Series,
+        example: Option<&Example>,
         profile: &mut WorkerProfile,
         sends_pings: bool,
         on_progress: &mut OnProgress<'_>,
@@ -250,7 +300,9 @@ impl<'a> Runner<'a> {
             .limits(options.limits.clone())
             .reductions(Reductions::NONE)
             .plans(PlanMode::Default);
-        let result = if let Some(saved) = &options.saved_order
+        let result = if let Some(example) = example {
+            explorer.repeat_example(example).map(|found| (found, None))
+        } else if let Some(saved) = &options.saved_order
             && let Finder::Episodes { episodes, .. } = &saved.finder
         {
             explorer
@@ -276,7 +328,7 @@ impl<'a> Runner<'a> {
             // End the processes of these workers before the next ones start.
             drop(workers);
             *profile = earlier_profile;
-            return self.run_series(series, profile, true, on_progress, shrinking_steps);
+            return self.run_series(series, example, profile, true, on_progress, shrinking_steps);
         }
         if let Verdict::Unsupported(unsupported) = &found.verdict {
             let diagnostic = super::diagnose_unsupported(scenario, case, unsupported);
@@ -285,7 +337,7 @@ impl<'a> Runner<'a> {
         }
         super::complete_scope(&mut found, case);
         found.scope.trusted_services = case.trusted_services();
-        if let Some(debugging) = &options.debugging {
+        if let Some(debugging) = options.debugging.as_ref().filter(|_| example.is_none()) {
             debugging.keep(case, &found, |name, step| {
                 let (_, runs) = workers.iter().find(|(spec, _)| spec.name == name)?;
                 runs.transcript(step)
@@ -463,6 +515,12 @@ pub(super) fn combine(
         counts.waits += found.counts.waits;
         counts.program_runs += found.counts.program_runs;
         found.counts.live.iter().for_each(|counts| live.add(counts));
+        if let Some(violation) = found.verdict.violation().filter(|_| options.keeps_row_runs) {
+            let rows = found.faults.rows.iter_mut();
+            for row in rows.filter(|row| row.violated.is_some()) {
+                row.run = RowRun::of(violation).map(Box::new);
+            }
+        }
         // A series that was cut short may have been about to lose a job, so its row must not pass.
         if !decides || found.verdict.violation().is_some() {
             table.add(std::mem::take(&mut found.faults));

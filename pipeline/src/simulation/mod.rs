@@ -95,6 +95,11 @@ pub struct ExploreOptions {
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
     pub record_traces: bool,
+    /// Whether each row in the table of a check of workers gets a [run](rowlock_model::fault::FaultRow::run).
+    /// The runs of the rows that have passed are repeated for that, outside the budget.
+    pub keeps_row_runs: bool,
+    /// Whether the report of a check without a violation is discarded, so that its rows need no runs.
+    pub discards_report_of_pass: bool,
     /// Whether a race inside a stored function is reported at the call of that function. A scan needs
     /// that, because it groups and accepts findings by the lines of the application.
     pub blames_calls: bool,

@@ -157,14 +157,19 @@ impl<'a> Check<'a> {
         let finder = self.finder();
         let budget = self.meter.budget;
         let has_evidence = self.by_fault.established.is_some();
+        let has_failed = search
+            .found()
+            .is_some_and(|found| found.verdict.violation().is_some());
+        // The examples for a report are repeated next, and the time that they take must not change the verdict.
+        let interruption = interrupt::poll_now().err().and(interrupt::reason());
         let stages = Stages {
             search,
             by_fault: self.by_fault,
             episodes: self
                 .episodes
-                .map(|all| all.result(budget, self.meter.used(), has_evidence)),
+                .map(|all| all.result(budget, self.meter.used(), has_evidence, has_failed)),
             budget,
-            interruption: interrupt::poll_now().err().and(interrupt::reason()),
+            interruption,
         };
         let mut result = conclude(self.original, stages);
         result.steps = self.meter.used();
@@ -503,7 +508,7 @@ impl<'a> Check<'a> {
         let steps = self.meter.left();
         let mut episodes = self.new_episodes();
         episodes.run_alone(number, steps, on_progress);
-        episodes.result(Budget::Unlimited, 0, false)
+        episodes.result(Budget::Unlimited, 0, false, false)
     }
 
     fn program_facts(&self) -> Option<ProgramFacts> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::fault::FaultKind;
 use rowlock_model::work;
 use rowlock_pipeline::report::detail::{self, Drawing};
-use rowlock_pipeline::report::{CaseReport, Palette, RenderOptions, Status};
+use rowlock_pipeline::report::{CaseReport, HtmlReport, Palette, RenderOptions, Status};
 use rowlock_pipeline::run::{
     CheckOptions, Origin, RealServer, SavedOrder, Scenario, Source, TryFixes, check,
 };
@@ -214,6 +214,12 @@ impl Check {
         self
     }
 
+    /// Adds the result to an HTML report.
+    pub(crate) fn with_html(mut self, html: &HtmlReport) -> Check {
+        self.options.html = html.clone();
+        self
+    }
+
     fn bound(mut self, key: &str, value: &str) -> Check {
         let bounds = self.scenario.entry("bounds").or_insert(Table::new().into());
         let bounds = bounds.as_table_mut().unwrap();
@@ -246,7 +252,9 @@ impl Check {
         if let Some(violation) = report.violation() {
             stories::verify(violation);
         }
+        let found = report.result().and_then(|it| it.exploration.as_ref());
         Report {
+            charged: found.map(|found| found.counts.steps),
             status: report.status(),
             lines: render(&report, DEFAULT_WIDTH, false).lines().count() + SURROUNDING_LINES,
             verbose: (report.status() == Status::Pass).then(|| render(&report, WIDTH, true)),
@@ -310,7 +318,9 @@ fn render(report: &CaseReport, width: usize, verbose: bool) -> String {
 #[must_use = "a test must assert something about the report"]
 pub(crate) struct Report {
     status: Status,
-    text: String,
+    pub(crate) text: String,
+    /// The steps that the check has charged to its budget.
+    pub(crate) charged: Option<u64>,
     /// The number of lines that the command would print into a pipe.
     lines: usize,
     /// The report with `-v`, if the check has passed.

@@ -1,6 +1,7 @@
 //! What the report of a pass or of a stop says: the measured delay, the caveats, and the stopped run.
 
 use rowlock_model::fault::FaultKind::Delay;
+use rowlock_pipeline::report::HtmlReport;
 use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
@@ -73,4 +74,64 @@ fn an_endless_retry_shows_its_run() {
         .assert_says("worker-1 DELETE FROM job RETURNING id → 1 row (1)")
         .assert_says("worker-2 DELETE FROM job RETURNING id → 0 rows")
         .assert_says("earlier and repeated steps are left out");
+}
+
+/// Runs a check with and without an HTML report, asserts that the results are equal, and returns the page.
+fn page_of(check: impl Fn() -> Check, table: &str, has_passed: bool) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let html = HtmlReport::new(Some(directory.path().join("report.html")));
+    let (plain, with_html) = (check().run(), check().with_html(&html).run());
+    if has_passed {
+        plain.assert_passes(table);
+    } else {
+        plain.assert_fails(table);
+    }
+    assert_eq!(plain.text, with_html.text);
+    assert_eq!(plain.charged.unwrap(), with_html.charged.unwrap());
+    std::fs::read_to_string(html.save().unwrap().unwrap()).unwrap()
+}
+
+#[test]
+fn the_html_report_of_a_pass_has_a_run_for_each_row_and_masks_its_secrets() {
+    const SECRET: &str = "hunter2`of-the-example";
+    let check = || {
+        let setup = "CREATE TABLE job (id int PRIMARY KEY, password text)";
+        let enqueue = format!("INSERT INTO job VALUES ({{n}}, '{SECRET}')");
+        let check = Check::new(setup, &enqueue).workers(rolls_back_when_slow);
+        check.faults("none").budget(3_000)
+    };
+    let page = page_of(check, "none: once", true);
+    assert!(page.contains("only an example") && page.contains("password = "));
+    assert!(SECRET.split('`').all(|half| !page.contains(half)));
+
+    let check = || {
+        Poller::new(lease("30 seconds", 1))
+            .check()
+            .sweep(Delay)
+            .budget(3_000)
+    };
+    let page = page_of(check, "none: once; delay: twice", true);
+    assert!(page.contains("is handled again") && page.contains("in-fault\""));
+}
+
+#[test]
+fn the_html_report_has_the_run_of_each_violated_row() {
+    async fn deletes_first(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for job in ids(db, "DELETE FROM job RETURNING id", &[]).await? {
+                finish(&process, db, job).await?;
+            }
+            sleep(&process, 60.0).await;
+        }
+    }
+    let check = || {
+        queue()
+            .workers(deletes_first)
+            .faults("crash,drop")
+            .budget(12_000)
+    };
+    let page = page_of(check, "none: once; crash, drop: NEVER", false);
+    assert!(page.contains(r##"<a href="#run=1"><b>NEVER"##));
+    assert!(page.contains("Violated with a dropped connection: no job is lost"));
 }

@@ -55,6 +55,17 @@ pub struct ScanFinding {
 }
 
 impl Report {
+    /// Pairs each case with the number of its first run. The runs of all cases are counted together, from 1.
+    pub(super) fn numbered_cases(&self) -> Vec<(&Case, usize)> {
+        let mut next_run = 1;
+        let mut cases = Vec::new();
+        for case in &self.cases {
+            cases.push((case, next_run));
+            next_run += case.runs.len();
+        }
+        cases
+    }
+
     /// Returns the word that the page uses for an entry: `finding` in a scan, and otherwise `case`.
     pub(super) fn noun(&self) -> &'static str {
         match self.scan {

@@ -6,12 +6,14 @@
 //! steps.
 
 mod blame;
+mod fault_table;
 mod findings;
 mod fixes;
 mod focus;
 mod graph;
 mod index;
 mod input;
+mod lanes;
 mod layers;
 mod locks;
 mod overview;
@@ -42,10 +44,6 @@ pub fn render(report: &Report) -> String {
         policy_hash(STYLE),
         policy_hash(SCRIPT),
     );
-    let runs = report
-        .cases
-        .iter()
-        .flat_map(|case| case.runs.iter().map(move |run| (case, run)));
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -71,8 +69,12 @@ pub fn render(report: &Report) -> String {
                 }
                 main {
                     (overview::render(report))
-                    @for (number, (case, run)) in (1..).zip(runs) {
-                        (run::render(case, run, number))
+                    @for (number, (case, first_run)) in (1..).zip(report.numbered_cases()) {
+                        @let table = fault_table::Table::new(case, number, first_run);
+                        @for (number, run) in (first_run..).zip(&case.runs) {
+                            (run::render(case, run, number, &table))
+                        }
+                        (table.pages())
                     }
                 }
                 script { (PreEscaped(SCRIPT)) }

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 
+use super::fault_table::Table;
 use super::{Case, Report, findings, run};
-use crate::faults;
 use crate::layout::pluralize;
 use crate::status::Status;
 
@@ -20,20 +20,19 @@ pub(super) fn badge(status: Status) -> (&'static str, &'static str) {
 }
 
 pub(super) fn render(report: &Report) -> Markup {
-    let mut next_run = 1;
-    let mut cases: Vec<(&Case, usize)> = Vec::new();
-    for case in &report.cases {
-        cases.push((case, next_run));
-        next_run += case.runs.len();
-    }
+    let cases = report.numbered_cases();
     let mut statuses: Vec<Status> = report.cases.iter().map(|case| case.status).collect();
     statuses.sort_unstable();
     let filter = html! { @if cases.len() > 1 { (filter(&statuses, report)) } };
     if let Some(scan) = &report.scan {
         return findings::render(scan, &cases, &filter);
     }
+    let cases = (1..)
+        .zip(cases)
+        .map(|(number, (case, run))| (case, number, run));
+    let cases = Vec::from_iter(cases);
     let mut files: Vec<_> = cases.chunk_by(|a, b| a.0.file == b.0.file).collect();
-    files.sort_by_key(|cases| cases.iter().all(|(case, _)| case.status.is_success()));
+    files.sort_by_key(|cases| cases.iter().all(|(case, ..)| case.status.is_success()));
     html! {
         section #cases {
             h1 tabindex="-1" { (pluralize(cases.len() as u64, report.noun())) }
@@ -45,13 +44,13 @@ pub(super) fn render(report: &Report) -> Markup {
             }
             (filter)
             @for cases in files {
-                @let (first, _) = cases[0];
+                @let (first, ..) = cases[0];
                 article.card.file {
                     header {
                         h2 { (first.file) }
                         @if !first.title.is_empty() { p { (first.title) } }
                     }
-                    @for &(case, first_run) in cases { (entry(case, first_run)) }
+                    @for &(case, number, first_run) in cases { (entry(case, number, first_run)) }
                 }
             }
         }
@@ -80,7 +79,7 @@ fn filter(statuses: &[Status], report: &Report) -> Markup {
     }
 }
 
-fn entry(case: &Case, first_run: usize) -> Markup {
+fn entry(case: &Case, number: usize, first_run: usize) -> Markup {
     html! {
         div.case data-status=(case.status.word()) {
             span class={ "badge " (badge(case.status).0) } { (case.status.word()) }
@@ -94,7 +93,7 @@ fn entry(case: &Case, first_run: usize) -> Markup {
                     @if !case.status.is_success() { " (expected: " (expected) ")" }
                 }
                 @if let Some(error) = &case.error { pre { (error) } }
-                @if let Some(table) = faults::text(&case.faults) { pre { (table) } }
+                (Table::new(case, number, first_run).render())
                 @if let Some(counts) = case.counts.as_ref().filter(|c| c.statements > 0) {
                     p.muted {
                         @if counts.states > 0 { (pluralize(counts.states, "state")) ", " }

@@ -1,10 +1,12 @@
 // The step player. The page already contains every step, so this script only chooses what is
-// visible. The fragment of the URL holds that choice: `#cases` or `#run=2&step=5`.
+// visible. The fragment of the URL holds that choice: `#cases`, `#run=2&step=5`, or
+// `#row=1-crash` for the run of a row in the table of the first case.
 "use strict";
 
 const root = document.documentElement;
 const overview = document.getElementById("cases");
 const runs = [...document.querySelectorAll(".run")];
+const rowRuns = [...document.querySelectorAll("[data-row]")];
 let page = null;
 
 const sliderOf = (run) => run.querySelector("input[type=range]");
@@ -102,20 +104,21 @@ function press(run, key) {
   return target !== undefined;
 }
 
-/** Shows the page that the URL names. A report with a single run opens with that run. */
+/** Shows the page that the URL names. A report with only one run of any kind opens with that run. */
 function route() {
   const parameters = new URLSearchParams(location.hash.slice(1));
-  const start = !location.hash && runs.length === 1 ? runs[0] : overview;
-  const next = runs[parameters.get("run") - 1] ?? start;
+  const start = !location.hash && runs.length === 1 && rowRuns.length === 0 ? runs[0] : overview;
+  const rowRun = rowRuns.find((section) => section.dataset.row === parameters.get("row"));
+  const next = runs[parameters.get("run") - 1] ?? rowRun ?? start;
   if (next !== page) {
-    for (const section of [overview, ...runs]) section.hidden = section !== next;
+    for (const section of [overview, ...runs, ...rowRuns]) section.hidden = section !== next;
     const heading = next.querySelector("h1");
     document.title = `${heading.textContent} · Rowlock`;
     if (page) heading.focus();
     scrollTo(0, 0);
     page = next;
   }
-  if (page !== overview) openStep(page, parameters.get("step") ?? page.dataset.start);
+  if (runs.includes(page)) openStep(page, parameters.get("step") ?? page.dataset.start);
 }
 
 for (const run of runs) {
@@ -134,6 +137,22 @@ for (const run of runs) {
   run.querySelector(".unfold input")?.addEventListener("change", ({ target }) => {
     setOpen(run, foldsOf(run), target.checked);
     showStep(run, slider.value);
+  });
+}
+
+// A click in the timeline of a story shows the details of its target, and a second click hides them.
+for (const lanes of document.querySelectorAll(".lanes")) {
+  lanes.addEventListener("click", ({ target }) => {
+    const button = target.closest("[data-shows]");
+    if (!button) return;
+    const chosen = button.ariaCurrent ? null : button;
+    for (const other of lanes.querySelectorAll("[data-shows]")) other.ariaCurrent = other === chosen ? "true" : null;
+    for (const detail of lanes.querySelectorAll("[data-detail]")) {
+      detail.hidden = detail.dataset.detail !== (chosen?.dataset.shows ?? "");
+    }
+    lanes.querySelector("aside").scrollTop = 0;
+    // In a narrow window, the details lie over the lower part of the timeline.
+    chosen?.scrollIntoView({ block: "nearest" });
   });
 }
 
@@ -157,7 +176,7 @@ function filterCases({ currentTarget: filter }) {
 document.getElementById("filter")?.addEventListener("input", filterCases);
 
 addEventListener("keydown", (event) => {
-  if (page === overview || event.altKey || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  if (!runs.includes(page) || event.altKey || event.ctrlKey || event.metaKey || event.shiftKey) return;
   if (press(page, event.key)) event.preventDefault();
 });
 

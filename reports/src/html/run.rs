@@ -1,14 +1,13 @@
 //! The page of one run: its heading, its explanation and its player.
 
 use maud::{Markup, html};
-use rowlock_model::story::JobStory;
 
+use super::fault_table::Table;
 use super::text::{self, View};
 use super::{Case, Finding, Run, RunKind, blame, findings, focus, graph, overview, player};
 use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
 use crate::site::Rule;
-use crate::{Palette, RenderOptions};
 
 fn explain(run: &Run) -> Explanation {
     let first = run.steps.iter().map_while(|step| step.actions.first());
@@ -41,7 +40,7 @@ pub(super) fn title(run: &Run) -> &str {
     }
 }
 
-pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
+pub(super) fn render(case: &Case, run: &Run, number: usize, table: &Table<'_>) -> Markup {
     let view = View::new(run, number);
     let explanation = explain(run);
     // The title of a scan's finding says what went wrong, such as `shop_order has 1 row too many`.
@@ -107,9 +106,7 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                 (blame::wrong_rows(&run.wrong_rows))
                 div.summary { (why(case, &view, &explanation.sentences)) (cycle(&view)) }
             }
-            @if let Some(story) = &run.story {
-                section.card.output { h2 { "The story of the job" } pre { (story_text(story)) } }
-            }
+            @if let Some(story) = &run.story { (super::lanes::render(story)) }
             (player::render(&view))
             @for (process, output) in &run.output {
                 section.card.output {
@@ -117,9 +114,7 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                     pre { (output) }
                 }
             }
-            @if let Some(table) = crate::faults::text(&case.faults) {
-                section.card.output { h2 { "Results by kind of fault" } pre { (table) } }
-            }
+            (table.card())
             @if is_of_scan && !case.notes.is_empty() {
                 section.card.output { h2 { "Notes" } @for note in &case.notes { p { (note) } } }
             }
@@ -128,15 +123,6 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
             }
         }
     }
-}
-
-fn story_text(story: &JobStory) -> String {
-    let options = RenderOptions {
-        width: 120,
-        palette: Palette::plain(),
-        verbose: true,
-    };
-    crate::story::text(story, &options)
 }
 
 /// Renders the explanation and the description of a run.

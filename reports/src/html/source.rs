@@ -68,16 +68,18 @@ fn call(call: &StackFrame, is_innermost: bool) -> Markup {
 
 /// Renders the lines around a call, without the indentation that they share.
 pub(super) fn excerpt(call: &StackFrame) -> Markup {
+    lines(&call.excerpt, call.line)
+}
+
+/// Renders numbered lines of source code as [`excerpt`] does, and marks the one with the number `current`.
+pub(super) fn lines(excerpt: &[(u32, String)], current: u32) -> Markup {
     let indent = |text: &str| text.len() - text.trim_start_matches([' ', '\t']).len();
-    let filled = call
-        .excerpt
-        .iter()
-        .filter(|(_, text)| !text.trim().is_empty());
+    let filled = excerpt.iter().filter(|(_, text)| !text.trim().is_empty());
     let shared = filled.map(|(_, text)| indent(text)).min().unwrap_or(0);
     html! {
         ol.excerpt {
-            @for (number, text) in &call.excerpt {
-                li value=(number) aria-current=[(*number == call.line).then_some("location")] {
+            @for (number, text) in excerpt {
+                li value=(number) aria-current=[(*number == current).then_some("location")] {
                     (truncate(text[shared.min(indent(text))..].trim_end(), 240))
                 }
             }

@@ -10,7 +10,7 @@ use crate::frame::{EventKind, Frame, OutcomeText, Tone};
 use crate::layout::truncate;
 
 /// The number of session colors in the style sheet.
-const COLORS: usize = 6;
+pub(super) const COLORS: usize = 6;
 
 /// The words that are emphasized in SQL.
 const KEYWORDS: &str = "ALTER AND AS BEGIN BY CASE COMMIT CONFLICT CREATE DELETE DO DROP ELSE END \

@@ -263,7 +263,7 @@ impl Page<'_> {
         }
     }
 
-    fn happening(&self, entry: &Entry) -> String {
+    pub(super) fn happening(&self, entry: &Entry) -> String {
         match &entry.what {
             Happening::Write {
                 writes,

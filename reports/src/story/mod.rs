@@ -26,7 +26,7 @@ use rowlock_model::Property;
 use rowlock_model::story::{Act, Cell, Fate, JobStory, Moment, OtherRow, Sent};
 use rowlock_model::verdict::Violation;
 
-use self::words::{Words, place, time};
+pub(crate) use self::words::{Words, place, time};
 use crate::layout::{truncate, width, wrap};
 use crate::style::paint;
 use crate::terminal::RenderOptions;
@@ -124,6 +124,34 @@ pub fn text(story: &JobStory, options: &RenderOptions) -> String {
     lines.join("\n") + "\n"
 }
 
+/// Says what happened in one entry of a story, in the words of its full text.
+#[cfg(feature = "html")]
+pub(crate) fn sentence(story: &JobStory, entry: &rowlock_model::story::Entry) -> String {
+    let options = RenderOptions {
+        width: usize::MAX,
+        palette: crate::Palette::plain(),
+        verbose: true,
+    };
+    let page = Page {
+        story,
+        options: &options,
+        limits: FULL,
+        words: Words { is_full: true },
+        lines: Vec::new(),
+        quoted: BTreeSet::new(),
+    };
+    page.happening(entry)
+}
+
+/// Returns the time of a moment in `story`, or the number of its step on a real server.
+pub(crate) fn when(story: &JobStory, at: Moment) -> String {
+    if story.is_simulated {
+        time(at.micros)
+    } else {
+        format!("step {}", at.step + 1)
+    }
+}
+
 impl Page<'_> {
     fn heading(&mut self, text: &str) {
         if !self.lines.is_empty() {
@@ -148,22 +176,12 @@ impl Page<'_> {
         self.line(&" ".repeat(indent), text);
     }
 
-    /// Returns the time of a moment, or the number of its step on a real server.
     fn when(&self, at: Moment) -> String {
-        if self.story.is_simulated {
-            time(at.micros)
-        } else {
-            format!("step {}", at.step + 1)
-        }
+        when(self.story, at)
     }
 
-    /// Names a row, as in `job (id = 1)`.
     fn row(&self, row: usize) -> String {
-        let row = &self.story.rows[row];
-        match &row.key[..] {
-            [] => format!("a row of {}", row.table),
-            key => format!("{} ({})", row.table, self.words.cells(key)),
-        }
+        self.words.row(&self.story.rows[row])
     }
 
     /// Lists the cells of a row. The short form leaves out those that are NULL.

@@ -3,7 +3,7 @@
 use rowlock_model::Dialect;
 use rowlock_model::redact::mask;
 use rowlock_model::sql_text::tokens;
-use rowlock_model::story::{Cell, Condition, Datum, Operand, Reply, Sent, Source};
+use rowlock_model::story::{Cell, Condition, Datum, JobRow, Operand, Reply, Sent, Source};
 
 use crate::layout::{pluralize, truncate, width};
 
@@ -58,6 +58,14 @@ pub(crate) struct Words {
 }
 
 impl Words {
+    /// Names a row, as in `job (id = 1)`.
+    pub(crate) fn row(&self, row: &JobRow) -> String {
+        match &row.key[..] {
+            [] => format!("a row of {}", row.table),
+            key => format!("{} ({})", row.table, self.cells(key)),
+        }
+    }
+
     pub(crate) fn datum(self, datum: &Datum) -> String {
         match datum {
             Datum::Literal(text) if self.is_full => text.clone(),

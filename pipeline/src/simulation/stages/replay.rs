@@ -76,6 +76,7 @@ impl Check<'_> {
                         let profile = &mut WorkerProfile::default();
                         runner.run_series(
                             episodes.series(),
+                            None,
                             profile,
                             *sends_pings,
                             on_progress,

@@ -52,17 +52,21 @@ mod time;
 
 use std::ops::ControlFlow;
 
+use rowlock_model::fault::RowRun;
 use rowlock_model::live::LiveScope;
 use rowlock_model::schedule::Event;
+use rowlock_model::story::Fate;
 use rowlock_model::verdict::Exploration;
 
 use self::judge::Judge;
-pub use self::series::{Extent, Remainder, SavedEpisodes, Series, WorkerProfile};
+use self::runner::Runner;
+pub use self::series::{Example, Extent, Remainder, SavedEpisodes, Series, WorkerProfile};
 use self::series::{Halt, SeriesRun};
 use self::simulator::Simulator;
 use crate::error::ExploreError;
 use crate::explorer::Explorer;
 use crate::progress::{OnProgress, Progress};
+use crate::recorder::story::{Steps, Subject};
 
 /// A function that runs the episodes of a series, up to the first one that does not pass.
 type Play<'a> = dyn FnMut(&mut SeriesRun<'_, Simulator<'_>>) -> Result<(), Halt> + 'a;
@@ -119,6 +123,47 @@ impl Explorer {
             events.clone_from(&violation.schedule.events);
         }
         Ok((found, events))
+    }
+
+    /// Runs the episodes of `example` again. In the table of the result, the row of the example has that
+    /// [run](rowlock_model::fault::FaultRow::run), unless the programs have behaved differently this time.
+    ///
+    /// # Errors
+    /// See [`run`](Self::run).
+    #[doc(hidden)]
+    pub fn repeat_example(self, example: &Example) -> Result<Exploration, ExploreError> {
+        let profile = WorkerProfile::default();
+        let progress = &mut |_: &Progress| ControlFlow::Continue(());
+        let (found, _) =
+            self.run_series(example.series(), &profile, progress, &|| 0, &mut |run| {
+                let Some(shown) = run.repeat_example(example)? else {
+                    return Ok(());
+                };
+                let subject = Subject {
+                    job: Some(shown.job),
+                    fate: shown.repetition.map_or(Fate::Other, |_| Fate::Repeated),
+                    counted: Vec::from_iter(shown.repetition),
+                    query: None,
+                };
+                let faults = story::lasting_faults(run.judge.roster(), run.judge.history());
+                let steps = run.runner.steps().to_vec();
+                let mut tables = run.runner.exploration.global.db.inspect().tables;
+                let events = run.runner.events()?;
+                run.runner.restore();
+                let exploration = &mut *run.runner.exploration;
+                tables.extend(exploration.global.db.inspect().tables);
+                let told = exploration.job_story(Steps::Choices(&steps), &faults, &subject);
+                run.judge.tally.faults.row(shown.result.fault).run = told.map(|told| {
+                    Box::new(RowRun {
+                        story: told.story,
+                        detail: String::new(),
+                        events,
+                        tables,
+                    })
+                });
+                Ok(())
+            })?;
+        Ok(found)
     }
 
     /// Does the work of [`live`](Self::live) with the episodes that `play` runs.

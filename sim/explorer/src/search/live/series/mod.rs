@@ -5,10 +5,12 @@
 //! * `sequence` lists the episodes of a series. `solos` and `backlogs` add those that depend on earlier results.
 //! * `delay` measures how long a delay must be to repeat a job.
 //! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
+//! * `examples` keeps a passing run for each row of the table.
 //! * `profile` passes the places from the first series to the later ones.
 
 mod backlogs;
 mod delay;
+mod examples;
 mod profile;
 mod runs;
 mod saved;
@@ -17,6 +19,7 @@ mod shrink;
 mod solos;
 mod state;
 
+pub use self::examples::Example;
 pub use self::profile::{Remainder, WorkerProfile};
 pub use self::saved::SavedEpisodes;
 pub use self::state::{Extent, Series};

@@ -3,10 +3,11 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::fault::{FaultKind, FaultTable, RowNote};
+use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, RowNote};
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 
+use super::examples::{Example, Examples};
 use crate::search::live::catalog::job_path::JobPath;
 use crate::search::live::catalog::sweep::Sweep;
 use crate::search::live::judge::Places;
@@ -40,6 +41,8 @@ pub struct WorkerProfile {
     pub(super) has_competition: Cell<bool>,
     /// Whether a series has measured, or has tried to measure, the delay that repeats a job.
     pub(super) has_measured_delay: Cell<bool>,
+    /// The runs that can illustrate the rows of the table. No series depends on them.
+    pub(super) examples: RefCell<Examples>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
     idle_micros: Cell<Option<i64>>,
 }
@@ -80,7 +83,14 @@ impl WorkerProfile {
         self.sweeps.get_mut().extend(sweep);
         *self.has_competition.get_mut() |= copy.has_competition.get();
         *self.has_measured_delay.get_mut() |= copy.has_measured_delay.get();
+        self.examples.get_mut().add(copy.examples.into_inner());
         self.habits = copy.habits;
+    }
+
+    /// Returns a run that has passed with the result of `row`. There is none for a row that is violated or
+    /// unknown, nor if the jobs come from the setup.
+    pub fn example(&self, row: &FaultRow) -> Option<Example> {
+        self.examples.borrow().of_row(row).cloned()
     }
 
     /// Sets the numbers of points in the rows of `table` that have had episodes. If the check

@@ -117,6 +117,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         if matches!(judgment, Judgment::Unknown(Unknown::TooLong)) && self.leave_endless_run() {
             return Ok(());
         }
+        if matches!(judgment, Judgment::Passed) {
+            self.offer_example();
+        }
         let result = self.resolve(judgment);
         self.is_open = matches!(result, Ok(()) | Err(Halt::Failed(_)));
         if self.is_open {

@@ -11,12 +11,14 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::state::{Extent, Failure, Halt, Series, SeriesRun};
+use crate::error::ExploreError;
+use crate::search::live::history::Summary;
 use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::plan::{Fault, Plan};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::FINAL_SETTLING;
 
-/// The episodes that lead from the setup to a violation. Its text is one line of JSON.
+/// The episodes that lead from the setup to a violation, or to the end of an [example](super::Example). Its text is one line of JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct SavedEpisodes {
@@ -33,7 +35,15 @@ pub struct SavedEpisodes {
 
 impl SavedEpisodes {
     pub(crate) fn of(failure: &Failure, series: Series, found_in: u64) -> SavedEpisodes {
-        let summary = failure.history.summary();
+        SavedEpisodes {
+            found_in,
+            needs_fault: failure.finding.needs_fault,
+            ..SavedEpisodes::of_run(failure.history.summary(), series)
+        }
+    }
+
+    /// Returns the episodes of the run with this `summary`, without the facts about a violation.
+    pub(super) fn of_run(summary: &Summary, series: Series) -> SavedEpisodes {
         let mut plans = summary.plans.clone();
         // The same steps can cost more in a replay, which must not end the episode before its violation.
         for plan in &mut plans {
@@ -45,9 +55,9 @@ impl SavedEpisodes {
         SavedEpisodes {
             seed: series.seed,
             series: series.number,
-            found_in,
+            found_in: 0,
             run: summary.number,
-            needs_fault: failure.finding.needs_fault,
+            needs_fault: false,
             plans,
         }
     }
@@ -115,9 +125,8 @@ impl<R: Runner> SeriesRun<'_, R> {
                 return inconclusive("it is for programs that exit, and these do not");
             }
         }
-        self.next_run = saved.run;
         self.judge.tally.counts.episodes = saved.found_in;
-        let judgment = self.rerun(&saved.plans)?;
+        let judgment = self.rerun_saved(saved)?;
         let has_passed = matches!(judgment, Judgment::Passed);
         match self.resolve(judgment) {
             Ok(()) if !has_passed => {
@@ -135,6 +144,12 @@ impl<R: Runner> SeriesRun<'_, R> {
             ),
             result => result,
         }
+    }
+
+    /// Like [`rerun`](Self::rerun), with the clock and the random numbers that the `saved` episodes had.
+    pub(super) fn rerun_saved(&mut self, saved: &SavedEpisodes) -> Result<Judgment, ExploreError> {
+        self.next_run = saved.run;
+        self.rerun(&saved.plans)
     }
 
     /// Runs an episode without a fault, as every series does first, and returns whether all programs
