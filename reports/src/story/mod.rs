@@ -22,8 +22,7 @@ mod workers;
 
 use std::collections::BTreeSet;
 
-use rowlock_model::Property;
-use rowlock_model::story::{Act, Cell, Fate, JobStory, Moment, OtherRow, Sent};
+use rowlock_model::story::{Act, Cell, JobStory, Moment, OtherRow, Sent};
 use rowlock_model::verdict::Violation;
 
 pub(crate) use self::words::{Words, place, time};
@@ -85,14 +84,10 @@ struct Page<'a> {
     quoted: BTreeSet<usize>,
 }
 
-/// Returns the story of a violation, if it replaces the list of steps. A deadlock or the failure of a process is
-/// explained better by its steps, and so is an event that concerns no known row.
+/// Returns the story of a violation, which replaces the list of steps. A violation that its steps explain better,
+/// such as a deadlock, has none.
 pub(crate) fn of(violation: &Violation) -> Option<&JobStory> {
-    let story = violation.story.as_deref()?;
-    let is_about_job = matches!(violation.property, Property::Stated(_) | Property::Stalled);
-    let needs_rows =
-        story.fate == Fate::Other || (story.fate == Fate::Repeated && !story.is_simulated);
-    (is_about_job && !(needs_rows && story.rows.is_empty())).then_some(story)
+    violation.story.as_deref()
 }
 
 /// Renders a story, with a newline after each line. It is shortened unless the options are verbose.

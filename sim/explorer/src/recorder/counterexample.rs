@@ -116,7 +116,7 @@ impl ActiveExploration {
         let mut recorder = self.global.start_recording();
         recorder.evidence.window_start = window_start.cloned();
         recorder.evidence.stacks.clone_from(&violation.stacks);
-        recorder.evidence.is_of_workers = violation.story.is_some();
+        recorder.evidence.is_of_workers = story::telling(violation).is_some();
         recorder.evidence.cause = story::cause(violation);
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);

@@ -185,7 +185,8 @@ pub(super) fn trace_statement(
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
     let statement = db.prepare(sql);
     let mark = db.mark();
-    let traced = trace_request(db, &Request::Exec(statement, args.into()));
+    let session = db.connect(None);
+    let traced = trace_request(db, session, &Request::Exec(statement, args.into()));
     db.undo_to(mark);
     traced
 }
@@ -196,28 +197,43 @@ pub(super) fn trace_and_commit(
     db: &mut BoxedEngine,
     statement: &Statement,
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
+    let session = db.connect(None);
+    trace_in_session(db, session, statement)
+}
+
+fn trace_in_session(
+    db: &mut BoxedEngine,
+    session: SessionId,
+    statement: &Statement,
+) -> Option<(QueryResult, Vec<TraceEvent>)> {
     let sql = &*statement.sql;
     let args = &statement.args[..];
     let prepared = db.prepare(sql);
     let mark = db.mark();
-    if let Some(traced) = trace_request(db, &Request::Exec(prepared, args.into())) {
+    if let Some(traced) = trace_request(db, session, &Request::Exec(prepared, args.into())) {
         return Some(traced);
     }
     db.undo_to(mark);
     let request = extended_request(db, statement)?;
-    trace_request(db, &request)
+    trace_request(db, session, &request)
 }
 
-/// Like [`trace_and_commit`], for a statement or a batch. Returns the result of each of its statements.
+/// Like [`trace_and_commit`], for a statement or a batch, which follows `settings` in its session. Returns the
+/// result of each of its statements.
 pub(super) fn trace_as_sent(
     db: &mut BoxedEngine,
+    settings: &[Statement],
     statement: &Statement,
 ) -> Option<(Vec<QueryResult>, Vec<TraceEvent>)> {
+    let session = db.connect(None);
+    for setting in settings {
+        trace_in_session(db, session, setting)?;
+    }
     if !statement.batch {
-        return trace_and_commit(db, statement).map(|(result, events)| (vec![result], events));
+        let (result, events) = trace_in_session(db, session, statement)?;
+        return Some((vec![result], events));
     }
     db.tracer()?.begin(TraceLevel::Rows);
-    let session = db.connect(None);
     let progress = db.submit(session, &Request::Batch(statement.sql.clone()));
     let events = db.tracer()?.end().into_iter().map(|(_, event)| event);
     match progress {
@@ -242,10 +258,10 @@ pub(super) fn extended_request(db: &mut BoxedEngine, statement: &Statement) -> O
 
 fn trace_request(
     db: &mut BoxedEngine,
+    session: SessionId,
     request: &Request,
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
     db.tracer()?.begin(TraceLevel::Rows);
-    let session = db.connect(None);
     let progress = db.submit(session, request);
     let events = join_updates(&db.tracer()?.end());
     let Progress::Done(Response::Exec(Ok(result))) = progress else {

@@ -12,7 +12,6 @@ use rowlock_model::{Outcome, Row};
 
 use super::log::connection_name;
 use super::run::{Call, Routine, Write};
-use super::statements::mentions;
 use super::subject::{Narrator, words};
 
 /// What the workers know about the rows of the story while the calls are examined in their order.
@@ -165,7 +164,11 @@ impl<'a> Narrator<'a> {
         let run = self.run;
         let call = &run.calls[at];
         let end = run.transactions[call.transaction].end;
+        // The rollback of a session that has ended is attributed to its last statement too.
+        let step = &run.log.steps[call.end];
         run.log.server.is_some()
+            && !step.has_transaction
+            && !step.closed.contains(&call.connection)
             && run.parsed(call).count() == 1
             && end.is_some_and(|(_, last)| last == at)
     }
@@ -248,11 +251,6 @@ impl<'a> Narrator<'a> {
             let scans = Vec::from_iter(call.scans.iter().filter(|(scan, _)| scan.table == table));
             let last = run.last_write(chain, call.end);
             let is_holder = last.is_some_and(|it| run.calls[it.call].worker() == call.worker());
-            let key = run.key(chain);
-            let has_key = || {
-                let mut values = key.iter();
-                !key.is_empty() && values.all(|it| mentions(call.statement, it, run.log.dialect))
-            };
             let has_matched = scans
                 .iter()
                 .all(|(scan, _)| scan.predicate.evaluate(image).is_some());
@@ -262,7 +260,9 @@ impl<'a> Narrator<'a> {
                 let mut parts = Statement::batch(sql, run.log.dialect);
                 parts.any(|part| !part.writes().is_empty())
             };
-            if !(has_matched || (is_holder && has_key())) || !scans.iter().any(is_write) {
+            if !(has_matched || (is_holder && run.names_row(call, chain)))
+                || !scans.iter().any(is_write)
+            {
                 return None;
             }
             // The transaction may have written the row itself, and then sees that version.

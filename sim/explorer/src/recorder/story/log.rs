@@ -13,13 +13,17 @@ use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, Schedule};
 use rowlock_model::story::{ConnectionName, Entry, Fault, Happening, LockWait, Moment};
 use rowlock_model::verdict::Violation;
-use rowlock_model::{Dialect, Outcome, QueryResult, Row};
+use rowlock_model::{Dialect, Outcome, QueryResult, Row, redact};
 
-use super::statements::pattern;
+use super::statements::{pattern, small_numbers};
+use super::subject::added_job;
 use crate::recorder::tables::{Tables, join_updates, trace_statement, without_sessions};
 use crate::runtime::{EXIT_FAILURE_EVENT, REFUSALS_EVENT};
 use crate::search::replay::ReplayResult;
 use crate::state::global::{GlobalState, PathAbort, Phase};
+
+/// The number of executions of one statement for whose source lines the programs are run beyond the schedule.
+const LATE_VARIANTS_MAX: usize = 8;
 
 /// The steps of a run.
 #[derive(Clone, Copy)]
@@ -380,21 +384,98 @@ impl Log {
         take_steps(global, (steps, count), draft, Draft::add, Draft::finish)
     }
 
-    /// Returns the last step in which a job is added, an event is reported, or a statement is sent for the first time.
-    pub(super) fn last_news(&self) -> usize {
+    /// Returns the last step whose source line cannot be inferred from an earlier one. That includes the first
+    /// `scheduled` steps, and all up to the last job or event. After those, a statement is news if it has not been
+    /// sent with the same numbers before, or if it writes a row for the first time since.
+    pub(super) fn last_news(&self, scheduled: usize) -> usize {
+        let is_event = |step: &Step| {
+            added_job(&step.event).is_some()
+                || step.event.action().is_some_and(ClientAction::is_effect)
+        };
+        let known = self
+            .steps
+            .iter()
+            .rposition(is_event)
+            .unwrap_or(0)
+            .max(scheduled);
         let mut seen = BTreeSet::new();
-        let mut last = 0;
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        let mut last = known;
         for (at, step) in self.steps.iter().enumerate() {
-            let is_new = match (step.event.action(), &step.event.statement) {
-                (Some(action), _) => {
-                    action.is_effect() || matches!(action, ClientAction::Enqueue(_))
-                }
-                (None, Some(statement)) => seen.insert(pattern(statement, self.dialect)),
-                (None, None) => false,
+            let Some(statement) = &step.event.statement else {
+                continue;
             };
-            last = if is_new { at } else { last };
+            let mut traces = step.traces.iter();
+            let is_late_write =
+                at > known && traces.any(|(_, event)| matches!(event, TraceEvent::Write { .. }));
+            let pattern = pattern(statement, self.dialect);
+            let numbers = small_numbers(statement, self.dialect);
+            if seen.insert((pattern.clone(), numbers, is_late_write)) && at > known {
+                let count = counts.entry(pattern).or_default();
+                *count += 1;
+                last = if *count <= LATE_VARIANTS_MAX {
+                    at
+                } else {
+                    last
+                };
+            }
         }
         last
+    }
+
+    /// Returns whether a job has been added, or a worker is still running at the end.
+    pub(super) fn has_jobs_or_running_workers(&self) -> bool {
+        let is_running = |worker: &Process| {
+            let last = self
+                .steps
+                .iter()
+                .rfind(|step| step.process() == worker.name);
+            last.is_some_and(|step| {
+                step.exit.is_none() && !matches!(step.event.choice, Choice::Crash(_))
+            })
+        };
+        self.steps
+            .iter()
+            .any(|step| added_job(&step.event).is_some())
+            || self.workers.iter().any(is_running)
+    }
+
+    /// Registers the secrets of the whole run, so that reports mask them. A violation has only the steps of its
+    /// schedule, whereas its story also shows later statements, rows and output.
+    pub(super) fn remember_secrets(&self) {
+        let mut rows = BTreeMap::new();
+        for (_, event) in self.steps.iter().flat_map(|step| &step.traces) {
+            let (table, images) = match event {
+                TraceEvent::Write { table, old, new } => (table, [old.as_ref(), new.as_ref()]),
+                TraceEvent::Read { table, row } => (table, [Some(row), None]),
+                _ => continue,
+            };
+            rows.extend(
+                images
+                    .into_iter()
+                    .flatten()
+                    .map(|row| (row.as_ptr(), (*table, row))),
+            );
+        }
+        let last = self.server.iter().flat_map(|server| &server.rows);
+        rows.extend(last.map(|(table, row)| (row.as_ptr(), (*table, row))));
+        redact::remember(|secrets| {
+            for step in &self.steps {
+                if let Some(statement) = &step.event.statement {
+                    secrets.add_sql(&statement.sql, &statement.args, self.dialect);
+                }
+                for result in &step.results {
+                    secrets.add_result(result);
+                }
+                for (_, text) in &step.output {
+                    secrets.add_code(text);
+                }
+            }
+            for (table, row) in rows.into_values() {
+                let name = self.tables.name(table).unwrap_or_default();
+                secrets.add_table_row(name, self.tables.columns(table), row);
+            }
+        });
     }
 
     /// Returns the log of a run on a real server.

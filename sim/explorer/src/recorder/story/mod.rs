@@ -21,7 +21,7 @@ mod workers;
 use std::collections::BTreeMap;
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_engine::interrupt;
+use rowlock_engine::{interrupt, limits};
 use rowlock_model::Property;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
@@ -52,28 +52,39 @@ impl ActiveExploration {
     /// current state, which is restored afterward. The programs are run once more to find their source lines.
     ///
     /// `faults` has the faults of the run that last for some time, such as pauses, with the server's times.
-    /// Those cannot be seen in the steps. Returns `None` if the steps cannot be repeated.
+    /// Those cannot be seen in the steps. Returns `None` if the steps cannot be repeated. It also does so for an end
+    /// condition of programs that got no job and have all exited, unless one has taken a row over from another.
     pub(crate) fn job_story(
         &mut self,
         steps: Steps<'_>,
         faults: &[Entry],
         subject: &Subject,
     ) -> Option<Told> {
-        interrupt::suspended(|| {
-            let (mut log, mut requests) = Log::replay(&mut self.global, steps)?;
-            log.faults.extend_from_slice(faults);
-            if subject.fate == Fate::Lost {
-                // Running the programs through all later polls would take the budget of the remaining rows.
-                let last = log.last_news();
-                requests.origins.retain(|(step, ..)| *step <= last);
-            }
-            log.stacks = self.stacks_of(&requests);
-            let global = &mut self.global;
-            let copy_before = &mut |step| log::server_before(global, steps, step);
-            let story = derive(&log, subject, self.routine_locator.as_ref(), copy_before);
-            let stacks = log.stacks;
-            Some(Told { story, stacks })
-        })
+        let (mut log, mut requests) =
+            interrupt::suspended(|| Log::replay(&mut self.global, steps))?;
+        log.faults.extend_from_slice(faults);
+        log.remember_secrets();
+        let mut subject = subject.clone();
+        let is_of_workers =
+            self.global.config.has_lasting_workers || log.has_jobs_or_running_workers();
+        let is_end_of_programs = subject.fate == Fate::Lost && !is_of_workers;
+        if is_end_of_programs {
+            subject.fate = Fate::Other;
+        }
+        if subject.fate == Fate::Lost {
+            // Running the programs through all later polls would take the budget of the remaining rows.
+            let last = log.last_news(subject.scheduled_steps);
+            requests.origins.retain(|(step, ..)| *step <= last);
+        }
+        log.stacks = interrupt::suspended(|| self.stacks_of(&requests));
+        // The derivation runs statements in states in which they have never run, so the limits apply to it.
+        let _grace = limits::grace_period(&self.limits);
+        let global = &mut self.global;
+        let copy_before =
+            &mut |step| interrupt::suspended(|| log::server_before(global, steps, step));
+        let story = derive(&log, &subject, self.routine_locator.as_ref(), copy_before);
+        let stacks = log.stacks;
+        (!is_end_of_programs || story.takeover.is_some()).then_some(Told { story, stacks })
     }
 
     /// Adds the story and the call stacks to a counterexample of workers. `steps` is its whole run, which
@@ -102,6 +113,7 @@ impl ActiveExploration {
             fate,
             counted,
             query: query.map(|query| query.sql.clone()),
+            scheduled_steps: events.len(),
         };
         if let Some(mut told) = self.job_story(steps, faults, &subject) {
             told.stacks.retain(|step, _| *step < events.len());
@@ -151,6 +163,19 @@ pub(super) fn add_observed(violation: &mut Violation, observed: &Observed) {
     };
     let log = Log::observed(violation, observed);
     violation.story = Some(Box::new(derive(&log, &subject, None, &mut |_| None)));
+    if telling(violation).is_none() {
+        violation.story = None;
+    }
+}
+
+/// Returns the story of a violation, if it is to replace the list of steps. A deadlock or the failure of a process is
+/// explained better by its steps, and so is an event that concerns no known row.
+pub(super) fn telling(violation: &Violation) -> Option<&JobStory> {
+    let story = violation.story.as_deref()?;
+    let is_about_job = matches!(violation.property, Property::Stated(_) | Property::Stalled);
+    let needs_rows =
+        story.fate == Fate::Other || (story.fate == Fate::Repeated && !story.is_simulated);
+    (is_about_job && !(needs_rows && story.rows.is_empty())).then_some(story)
 }
 
 /// Returns what the steps that a monitor has `counted` toward its violation say about the job.
@@ -199,10 +224,7 @@ fn derive(
 /// Returns the cause of a violation with a story, or `None` if it is to be derived from the reads and writes,
 /// as that of a race is. The cause is empty if the story must speak for itself.
 pub(super) fn cause(violation: &Violation) -> Option<Cause> {
-    let story = violation.story.as_deref()?;
-    if !matches!(violation.property, Property::Stated(_)) {
-        return None;
-    }
+    let story = telling(violation)?;
     if let Some(fact) = expiry(story, &violation.schedule.events) {
         return Some(Cause {
             pattern: Some(Pattern::ExpiredLease),
@@ -248,7 +270,8 @@ fn expiry(story: &JobStory, events: &[Event]) -> Option<Fact> {
     })
 }
 
-/// Adds the steps of its story to those on which a violation depends.
+/// Adds the steps of its story to those on which a violation depends, and removes the story unless it is
+/// [`telling`].
 pub(super) fn mark_steps(violation: &mut Violation) {
     let Some(story) = &violation.story else {
         return;
@@ -263,4 +286,7 @@ pub(super) fn mark_steps(violation: &mut Violation) {
     relevant.extend(steps.flat_map(|at| [super::start_of(events, at), at]));
     relevant.sort_unstable();
     relevant.dedup();
+    if telling(violation).is_none() {
+        violation.story = None;
+    }
 }

@@ -11,8 +11,11 @@ use rowlock_model::story::{ConnectionName, Source};
 use rowlock_model::{Outcome, QueryResult, Row, Value};
 
 use super::log::{Log, connection_name};
-use super::statements::{Senders, pattern};
+use super::statements::{Senders, mentions, pattern, small_numbers};
 use crate::recorder::tables::Tables;
+
+/// A value that more rows than this have in one column is not used to look for the source of a result.
+const SHARING_ROWS_MAX: usize = 64;
 
 /// The statement inside a stored function to which an access belongs.
 pub(super) type Routine<'a> = Option<&'a RoutineStatement>;
@@ -29,6 +32,8 @@ pub(super) struct Call<'a> {
     pub(super) transaction: usize,
     /// See [`Sent::id`](rowlock_model::story::Sent::id).
     pub(super) id: usize,
+    /// The index of the first call with the same [`pattern`], from whichever line.
+    pattern: usize,
     pub(super) source: Option<Source>,
     pub(super) scans: Vec<(&'a TracedScan, Routine<'a>)>,
     /// The versions that it has read, each with its chain.
@@ -98,6 +103,14 @@ impl Call<'_> {
     /// Returns whether it is SQL from a worker, as opposed to a protocol message or SQL from the producer.
     pub(super) fn is_work(&self) -> bool {
         self.worker() != ENQUEUE && self.statement.kind == StatementKind::Sql
+    }
+
+    /// Returns whether this call can be a later execution of the same statement as `earlier`. If the source line of
+    /// either is unknown, only their patterns can tell them apart.
+    pub(super) fn may_repeat(&self, earlier: &Call<'_>) -> bool {
+        let is_unplaced = self.source.is_none() || earlier.source.is_none();
+        self.start > earlier.start
+            && (self.id == earlier.id || (is_unplaced && self.pattern == earlier.pattern))
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -173,6 +186,7 @@ impl<'a> Run<'a> {
                         outcome: None,
                         transaction,
                         id: 0,
+                        pattern: 0,
                         source: None,
                         scans: Vec::new(),
                         reads: Vec::new(),
@@ -326,23 +340,55 @@ impl<'a> Run<'a> {
                 senders.add(stack(call), shape);
             }
         }
-        // The ID and the source of each line from which a pattern has been sent.
-        let mut known: BTreeMap<String, Vec<(usize, Option<Source>)>> = BTreeMap::new();
-        for (at, call) in self.calls.iter_mut().enumerate() {
-            let source = senders.source(stack(call));
-            let lines = known
-                .entry(pattern(call.statement, log.dialect))
-                .or_default();
-            // The later polls have no stacks. They keep the line of their statement if it has only one.
-            let is_only = source.is_none() && lines.len() == 1;
-            let found = lines
-                .iter()
-                .position(|(_, other)| is_only || *other == source);
-            if found.is_none() {
-                lines.push((at, source));
-            }
-            (call.id, call.source) = lines[found.unwrap_or(lines.len() - 1)].clone();
+        let sendings = Vec::from_iter(self.calls.iter().map(|call| Sending {
+            pattern: pattern(call.statement, log.dialect),
+            numbers: small_numbers(call.statement, log.dialect),
+            source: senders.source(stack(call)),
+        }));
+        for (call, identity) in self.calls.iter_mut().zip(identify(&sendings)) {
+            (call.pattern, call.id, call.source) = identity;
         }
+    }
+
+    /// Returns whether a call may name a row by its primary key, as opposed to choosing its rows itself.
+    pub(super) fn names_row(&self, call: &Call<'_>, chain: usize) -> bool {
+        let key = self.key(chain);
+        !key.is_empty()
+            && key
+                .iter()
+                .all(|it| mentions(call.statement, it, self.log.dialect))
+    }
+
+    /// Returns the statements with which the session of a call has changed its settings before, such as its time
+    /// zone. Those from the transaction of the call follow a `BEGIN`, because they may be local to it.
+    pub(super) fn settings(&self, call: &Call<'a>) -> Vec<Statement> {
+        let mut before = self.log.steps[..call.start].iter();
+        let opened = before.rposition(|step| step.closed.contains(&call.connection));
+        let earlier = self.calls.iter().filter(|other| {
+            other.connection == call.connection
+                && opened.is_none_or(|step| other.start > step)
+                && other.start < call.start
+                && other.is_work()
+                && matches!(other.outcome, Some(Outcome::Done(_)))
+        });
+        let mut settings = Vec::new();
+        let mut has_begun = false;
+        for other in earlier {
+            for part in self.parsed(other) {
+                let is_setting = part.is(0, &["set", "reset", "use", "discard"])
+                    || (part.is(0, &["select"]) && part.calls("set_config"));
+                if !is_setting || part.is(1, &["transaction"]) {
+                    continue;
+                }
+                if other.transaction == call.transaction && !std::mem::replace(&mut has_begun, true)
+                {
+                    settings.push(Statement::new("BEGIN", Vec::new()));
+                }
+                let text = part.text(0..part.tokens().len());
+                settings.push(Statement::new(text, other.statement.args.to_vec()));
+            }
+        }
+        settings
     }
 
     pub(super) fn parsed(&self, call: &Call<'a>) -> impl Iterator<Item = sql_text::Statement<'a>> {
@@ -385,6 +431,40 @@ impl<'a> Run<'a> {
     }
 }
 
+/// What tells a call apart from those of other statements.
+struct Sending {
+    pattern: String,
+    numbers: Vec<i32>,
+    /// The line that its own stack shows.
+    source: Option<Source>,
+}
+
+/// Returns for each call the index of the first with its pattern, the ID of its statement, and its source line.
+///
+/// The later polls have no stacks. Such a call gets the line that has sent its pattern with the same numbers,
+/// if exactly one has. Otherwise its line is unknown: `SET status = 3` need not come from the line of `SET status = 2`.
+fn identify(calls: &[Sending]) -> Vec<(usize, usize, Option<Source>)> {
+    let mut lines: BTreeMap<(&str, &[i32]), Vec<&Source>> = BTreeMap::new();
+    for call in calls {
+        let known = lines.entry((&call.pattern, &call.numbers)).or_default();
+        known.extend(call.source.as_ref().filter(|it| !known.contains(it)));
+    }
+    let mut ids: BTreeMap<&str, Vec<(usize, Option<&Source>)>> = BTreeMap::new();
+    Vec::from_iter(calls.iter().enumerate().map(|(at, call)| {
+        let source = match lines[&(&*call.pattern, &*call.numbers)][..] {
+            [only] => Some(only),
+            _ => call.source.as_ref(),
+        };
+        let known = ids.entry(&call.pattern).or_default();
+        let id = known
+            .iter()
+            .find(|(_, other)| *other == source)
+            .map(|(id, _)| *id);
+        known.extend(id.is_none().then_some((at, source)));
+        (known[0].0, id.unwrap_or(at), source.cloned())
+    }))
+}
+
 /// Finds the row versions from which the rows of a result come. A query can read more rows than it returns,
 /// so the names and values of the columns are compared. A row of the result gets no version of a table in which
 /// several rows fit equally well. Each of `images` has a table, a number that identifies its row, and values.
@@ -395,56 +475,108 @@ pub(super) fn returned_rows(
     result: &QueryResult,
     images: &[(u32, usize, &Row)],
 ) -> Vec<(usize, usize)> {
+    if result.rows.is_empty() {
+        return Vec::new();
+    }
     let names = Vec::from_iter(result.columns.iter().map(|it| it.name.to_ascii_lowercase()));
     let mut found = Vec::new();
-    for (at, values) in result.rows.iter().enumerate() {
-        for table in BTreeSet::from_iter(images.iter().map(|(table, ..)| *table)) {
-            let (columns, key) = (tables.columns(table), tables.key_positions(table));
-            let own = images
-                .iter()
-                .enumerate()
-                .filter(|(_, image)| image.0 == table);
-            let scored = own.filter_map(|(index, (_, row, image))| {
-                Some((
-                    likeness((&names, values), (columns, image), &key)?,
-                    *row,
-                    index,
-                ))
+    for table in BTreeSet::from_iter(images.iter().map(|(table, ..)| *table)) {
+        let projection =
+            Projection::new(&names, tables.columns(table), tables.key_positions(table));
+        // A join reads the same version many times.
+        let own = images
+            .iter()
+            .enumerate()
+            .filter(|(_, image)| image.0 == table);
+        let own = BTreeMap::from_iter(own.map(|(index, image)| (image.2.as_ptr(), index)));
+        let mut by_value: BTreeMap<(usize, String), Vec<usize>> = BTreeMap::new();
+        for index in own.into_values() {
+            for (column, _) in projection.identifying() {
+                if let Some(value) = images[index].2.get(column) {
+                    by_value
+                        .entry((column, value.to_string()))
+                        .or_default()
+                        .push(index);
+                }
+            }
+        }
+        for (at, values) in result.rows.iter().enumerate() {
+            let lists = projection.identifying().filter_map(|(column, position)| {
+                by_value.get(&(column, values.get(position)?.to_string()))
             });
-            let scored = Vec::from_iter(scored);
-            let Some(&(best, row, index)) = scored.iter().max() else {
-                continue;
-            };
-            if scored.iter().all(|other| other.0 < best || other.1 == row) {
+            let candidates = lists
+                .filter(|list| list.len() <= SHARING_ROWS_MAX)
+                .flatten();
+            let scored = Vec::from_iter(candidates.filter_map(|&index| {
+                let (_, row, image) = images[index];
+                Some((projection.likeness(values, image)?, row, index))
+            }));
+            if let Some(&(best, row, index)) = scored.iter().max()
+                && scored.iter().all(|other| other.0 < best || other.1 == row)
+            {
                 found.push((index, at));
             }
         }
     }
+    found.sort_by_key(|(_, at)| *at);
     found
 }
 
-/// Returns how well a stored row fits a row of a result, or `None` if it cannot be its source. Each comes with
-/// the names of its columns, and `key` has the positions of the stored row's primary key.
-fn likeness(
-    (names, values): (&[String], &Row),
-    (columns, image): (&[String], &Row),
-    key: &[usize],
-) -> Option<usize> {
-    let mut score = 0;
-    for (at, (column, stored)) in columns.iter().zip(image.iter()).enumerate() {
-        let column = column.to_ascii_lowercase();
-        let cells = || names.iter().zip(values.iter());
-        let is_key = key.contains(&at);
-        // An ORM puts a prefix before the name, as in `job_id`.
-        let is_alias = |name: &str| {
-            let prefix = name.strip_suffix(&column);
-            prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with(['_', '.']))
-        };
-        if cells().any(|(name, value)| is_alias(name) && value == stored) {
-            score += if is_key { columns.len() } else { 1 };
-        } else if is_key && cells().any(|(name, _)| *name == column) {
-            return None;
+/// Relates the columns of a table to those of a result.
+struct Projection {
+    /// For each column of the table, the positions in the result that may show it, and whether one has its exact name.
+    columns: Vec<(Vec<usize>, bool)>,
+    /// The positions of the table's primary key.
+    key: Vec<usize>,
+}
+
+impl Projection {
+    /// `names` are those of the result, in lowercase.
+    fn new(names: &[String], columns: &[String], key: Vec<usize>) -> Projection {
+        let columns = columns.iter().map(|column| {
+            let column = column.to_ascii_lowercase();
+            // An ORM puts a prefix before the name, as in `job_id`.
+            let is_alias = |at: &usize| {
+                let prefix = names[*at].strip_suffix(&column);
+                prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with(['_', '.']))
+            };
+            (
+                (0..names.len()).filter(is_alias).collect(),
+                names.contains(&column),
+            )
+        });
+        Projection {
+            columns: columns.collect(),
+            key,
         }
     }
-    (score > 0).then_some(score)
+
+    /// Iterates over the columns of the key, or over all if there is none, each with a position in the result.
+    fn identifying(&self) -> impl Iterator<Item = (usize, usize)> {
+        let columns = self.columns.iter().enumerate();
+        let columns = columns.filter(|(at, _)| self.key.is_empty() || self.key.contains(at));
+        columns
+            .flat_map(|(at, (positions, _))| positions.iter().map(move |position| (at, *position)))
+    }
+
+    /// Returns how well a stored row fits a row of the result, or `None` if it is not known to be its source.
+    fn likeness(&self, values: &[Value], image: &[Value]) -> Option<usize> {
+        let (mut keys, mut others) = (0, 0);
+        for (at, ((positions, is_named), stored)) in self.columns.iter().zip(image).enumerate() {
+            let is_equal = positions.iter().any(|it| values.get(*it) == Some(stored));
+            match (is_equal, self.key.contains(&at)) {
+                (true, true) => keys += 1,
+                (true, false) => others += 1,
+                (false, true) if *is_named => return None,
+                (false, _) => {}
+            }
+        }
+        // `SELECT state, count(*) ... GROUP BY state` has a value of the row, but does not return that row. The
+        // grouped column may be a part of the key, such as the name of a queue.
+        let is_identified = match keys {
+            0 => self.key.is_empty() && others > 0,
+            _ => keys == self.key.len() || keys + others >= values.len().min(2),
+        };
+        is_identified.then_some(keys * self.columns.len() + others)
+    }
 }

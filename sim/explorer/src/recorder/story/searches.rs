@@ -14,6 +14,9 @@ use super::run::{Call, returned_rows};
 use super::subject::Narrator;
 use crate::recorder::tables::trace_as_sent;
 
+/// The rank of a statement that has named another row by its key and found it, such as the deletion of another job.
+const ROUTINE_RANK: u8 = 4;
+
 /// What the executions of one period have in common.
 #[derive(PartialEq)]
 struct Form {
@@ -68,14 +71,18 @@ impl<'a> Narrator<'a> {
         }
         let mut searches = Vec::new();
         for target in targets {
-            for calls in statements
+            let relevant = statements
                 .values()
-                .filter(|it| self.searches_table(it, target))
-            {
-                let search = self.search(calls, target);
-                let rank = search.as_ref().and_then(|search| self.rank(search, calls));
-                searches.extend(rank.zip(search));
+                .filter(|it| self.searches_table(it, target));
+            let mut found = Vec::from_iter(relevant.filter_map(|calls| {
+                let search = self.search(calls, target)?;
+                Some((self.rank(&search, calls), search))
+            }));
+            // A row without searches is reported as one that no worker has looked for.
+            if found.iter().any(|(rank, _)| *rank < ROUTINE_RANK) {
+                found.retain(|(rank, _)| *rank < ROUTINE_RANK);
             }
+            searches.extend(found);
         }
         searches.sort_by_key(|(rank, _)| *rank);
         searches.into_iter().map(|(_, search)| search).collect()
@@ -95,9 +102,8 @@ impl<'a> Narrator<'a> {
             }
     }
 
-    /// Returns the position of a search in the list. A statement for another key comes last, and is left out if
-    /// it has found the row with that key.
-    fn rank(&self, search: &Search, calls: &[&Call<'_>]) -> Option<u8> {
+    /// Returns the position of a search in the list. A statement for another key comes last.
+    fn rank(&self, search: &Search, calls: &[&Call<'_>]) -> u8 {
         let run = self.run;
         let key = search.row.map_or_else(Vec::new, |row| {
             let table = run.chains[self.chains[row]].table;
@@ -118,13 +124,14 @@ impl<'a> Narrator<'a> {
             .flat_map(|it| &it.last.scans)
             .peekable();
         if search.would_match {
-            Some(0)
+            0
         } else if scans.peek().is_some() && scans.all(is_for_other_key) {
-            run.used(calls.last()?).is_empty().then_some(3)
+            let has_found = calls.last().is_some_and(|call| !run.used(call).is_empty());
+            if has_found { ROUTINE_RANK } else { 3 }
         } else if calls.iter().any(|call| !run.used(call).is_empty()) {
-            Some(1)
+            1
         } else {
-            Some(2)
+            2
         }
     }
 
@@ -133,12 +140,12 @@ impl<'a> Narrator<'a> {
         let chain = target.map(|(chain, _)| chain);
         let written = chain.and_then(|chain| run.last_write(chain, usize::MAX));
         let since = written.and_then(|write| run.commit_of(write));
-        // A transaction that has written the row sees its own version, and the first part shows it.
+        // After a transaction has written the row, it sees its own version, and the first part shows that.
         let sees_own_write = |call: &Call<'_>| {
             let mut writes = chain.iter().flat_map(|chain| &run.chains[*chain].writes);
             writes.any(|at| {
                 let write = &run.writes[*at];
-                write.transaction == call.transaction && write.step <= call.end
+                write.transaction == call.transaction && write.step < call.start
             })
         };
         let is_later = |call: &Call<'_>| {
@@ -146,8 +153,7 @@ impl<'a> Narrator<'a> {
                 && !sees_own_write(call)
         };
         let last = *calls.last()?;
-        let end = self.moment(run.log.steps.len() - 1);
-        let is_recent = self.moment(last.start).micros > end.micros / 2;
+        let is_recent = self.is_recent(last.start);
         let mut executions = Vec::from_iter(
             calls
                 .iter()
@@ -213,7 +219,15 @@ impl<'a> Narrator<'a> {
         }));
         // A statement that found the row in its last execution, and is still being sent, has missed nothing.
         let has_found = chain.is_some_and(|it| run.used(last).contains(&it));
-        let is_pointless = !last.is_finished() || (has_found && (is_recent || is_later(last)));
+        // If it is still being repeated, its own executions show more than a new session, which has a new snapshot.
+        let is_repeated = is_recent && calls.iter().filter(|it| it.start >= self.start).count() > 1;
+        let is_pointless = !last.is_finished()
+            || is_repeated
+            || run
+                .calls
+                .iter()
+                .any(|other| other.is_work() && other.may_repeat(last))
+            || (has_found && (is_recent || is_later(last)));
         let mut server = run.log.server.iter().filter(|_| !is_pointless).zip(target);
         let would_match =
             server.any(|(server, row)| self.finds(server.db.clone(), last, row) == Some(true));
@@ -225,18 +239,18 @@ impl<'a> Narrator<'a> {
         })
     }
 
-    /// Runs a call again on a copy of the server, and returns whether it changes or returns `row`, a version of
-    /// `chain`. Returns `None` if it fails or waits there, as for lack of the settings of its session.
+    /// Runs a call again on a copy of the server, with the settings of its session, and returns whether it changes or
+    /// returns `row`, a version of `chain`. Returns `None` if it fails, waits or is interrupted there.
     pub(super) fn finds(
         &self,
         mut db: BoxedEngine,
-        call: &Call<'_>,
+        call: &Call<'a>,
         (chain, row): (usize, &Row),
     ) -> Option<bool> {
         // The copy may come from another replay, whose rows are other allocations.
         let is_row =
             |table: u32, other: &Row| table == self.run.chains[chain].table && other == row;
-        let (results, events) = trace_as_sent(&mut db, call.statement)?;
+        let (results, events) = trace_as_sent(&mut db, &self.run.settings(call), call.statement)?;
         let mut images = Vec::new();
         for event in &events {
             match event {
@@ -283,6 +297,10 @@ impl<'a> Narrator<'a> {
         }
         if call.receipts.iter().any(|receipt| receipt.chain == chain) {
             return only(ScanFinding::Returned);
+        }
+        // The write was never committed, and the later scans of a batch or a function have seen its version.
+        if call.writes.iter().any(|at| run.writes[*at].chain == chain) {
+            return Vec::new();
         }
         if call.skips.contains(&chain) {
             return only(ScanFinding::Skipped(self.locker(call, chain)));

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Row;
 use rowlock_model::client_action::ClientAction;
@@ -20,7 +21,7 @@ use crate::recorder::tables::trace_statement;
 const CANDIDATES_MAX: usize = 4;
 
 /// What a story is about. For a given job of a run that has passed, only `job` is set.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Subject {
     /// The number of the job. If it is `None`, the job is found from `counted` or `query`.
     pub(crate) job: Option<u32>,
@@ -29,6 +30,8 @@ pub(crate) struct Subject {
     pub(crate) counted: Vec<usize>,
     /// The query of the violated property, if it has one.
     pub(crate) query: Option<String>,
+    /// The number of steps in the schedule of the violation. The run of a lost job goes on after them.
+    pub(crate) scheduled_steps: usize,
 }
 
 /// A run together with the job whose story is told.
@@ -109,6 +112,12 @@ impl<'a> Narrator<'a> {
     pub(super) fn job_being_added(&self, step: usize) -> Option<u32> {
         let addition = self.additions.iter().rfind(|(at, _)| *at <= step);
         addition.map(|(_, job)| *job)
+    }
+
+    /// Returns whether a step lies in the second half of the time since the job was added.
+    pub(super) fn is_recent(&self, step: usize) -> bool {
+        let end = self.moment(self.run.log.steps.len().saturating_sub(1));
+        self.moment(step).micros > end.micros / 2
     }
 
     /// Returns the index of a chain among the rows of the story.
@@ -293,8 +302,10 @@ impl<'a> Narrator<'a> {
     fn queried(&self) -> BTreeSet<usize> {
         let run = self.run;
         let query = self.subject.query.as_ref().zip(run.log.server.as_ref());
-        let traced =
-            query.and_then(|(sql, server)| trace_statement(&mut server.idle.clone(), sql, &[]));
+        // The check has already run this query to its end.
+        let traced = query.and_then(|(sql, server)| {
+            interrupt::suspended(|| trace_statement(&mut server.idle.clone(), sql, &[]))
+        });
         let Some((result, events)) = traced else {
             return BTreeSet::new();
         };

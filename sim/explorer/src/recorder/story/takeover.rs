@@ -2,6 +2,8 @@
 //! clock had advanced. It does not matter in which table the deadline is, or how it is stored, because the
 //! statement is run again with the clock set back.
 
+use std::collections::BTreeMap;
+
 use rowlock_engine::database::BoxedEngine;
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::story::{Entry, Fault, Happening, Takeover};
@@ -80,9 +82,15 @@ impl<'a> Narrator<'a> {
             |entry: &Entry| matches!(entry.what, Happening::Write { .. } | Happening::Miss { .. });
         // A query counts no events, so the holder's work is a write, such as the insertion of a result.
         let is_in_time = |entry: &Entry| self.subject.query.is_some() || entry.at.step > next.step;
-        let is_at_work = own().filter(is_later).any(|entry| {
-            is_counted(entry) || (holder != taker && is_in_time(entry) && is_write(entry))
-        });
+        // Work that follows a new receipt of the row belongs to that receipt, as after a job was put off. A worker with
+        // several handlers may still report more events than its new receipts explain.
+        let (until, receipts) = self.later_receipts(claim);
+        let events = own().filter(is_later).filter(|it| is_counted(it)).count();
+        let mut work = own().filter(is_later).filter(|entry| entry.at.step < until);
+        let is_at_work = events > receipts
+            || work.any(|entry| {
+                is_counted(entry) || (holder != taker && is_in_time(entry) && is_write(entry))
+            });
         let mut meanwhile = own()
             .filter(is_later)
             .filter(|entry| entry.at.step < next.step);
@@ -96,13 +104,32 @@ impl<'a> Narrator<'a> {
             _ => false,
         });
         // A worker that extends its own lease has not taken the job again.
-        let is_renewal =
-            holder == taker && own().filter(is_later).filter(|it| is_counted(it)).count() < 2;
+        let is_renewal = holder == taker && events < 2;
         is_at_work && !has_given_up && !is_renewal
     }
 
+    /// Returns the first step in which the worker that wrote `claim` has received that row anew, or `usize::MAX`, and
+    /// how often one statement has returned it so. Loading the row at once, or by its key, is a part of the same work.
+    fn later_receipts(&self, claim: &Write<'_>) -> (usize, usize) {
+        let run = self.run;
+        let holder = run.calls[claim.call].worker();
+        let mut first = usize::MAX;
+        let mut counts: BTreeMap<usize, usize> = BTreeMap::new();
+        for call in &run.calls[claim.call + 1..] {
+            if call.worker() == holder
+                && self.moment(call.start).micros > self.moment(claim.step).micros
+                && call.receipts.iter().any(|it| it.chain == claim.chain)
+                && !run.names_row(call, claim.chain)
+            {
+                first = first.min(call.start);
+                *counts.entry(call.id).or_default() += 1;
+            }
+        }
+        (first, counts.into_values().max().unwrap_or(0))
+    }
+
     /// Returns whether `call` finds the row of `claim` on `db`, but not if the clock is set back to `claim`.
-    fn finds_only_later(&self, db: BoxedEngine, call: &Call<'_>, claim: &Write<'_>) -> bool {
+    fn finds_only_later(&self, db: BoxedEngine, call: &Call<'a>, claim: &Write<'_>) -> bool {
         let run = self.run;
         let then = run.log.steps[claim.step].micros;
         // A program may pass its own time as an argument, so an execution from before the advance is used. If

@@ -50,6 +50,25 @@ pub(super) fn has_time(statement: &Statement, dialect: Dialect) -> bool {
     all.any(|it| parse_timestamp(&it).is_some() || it.parse().is_ok_and(|number: f64| number > 1e9))
 }
 
+fn literal(value: &Value) -> Datum {
+    Datum::Literal(match value {
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Decimal(_) => {
+            value.to_string()
+        }
+        _ => format!("'{}'", value.to_string().replace('\'', "''")),
+    })
+}
+
+fn is_timestamp(term: &Term) -> bool {
+    let values = match term {
+        Term::Column(_, value) | Term::Value(value, _) => std::slice::from_ref(value),
+        Term::List(items) => &items[..],
+    };
+    values
+        .iter()
+        .any(|it| matches!(it, Value::Timestamp(_) | Value::TimestampTz(_)))
+}
+
 impl Narrator<'_> {
     pub(super) fn moment(&self, step: usize) -> Moment {
         let micros = self
@@ -75,14 +94,8 @@ impl Narrator<'_> {
             Value::Text(text) => parse_timestamp(text),
             _ => None,
         };
-        match (micros.and_then(|micros| self.offset(micros)), value) {
-            (Some(offset), _) => Datum::Micros(offset),
-            (
-                _,
-                Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Decimal(_),
-            ) => Datum::Literal(value.to_string()),
-            _ => Datum::Literal(format!("'{}'", value.to_string().replace('\'', "''"))),
-        }
+        let offset = micros.and_then(|micros| self.offset(micros));
+        offset.map_or_else(|| literal(value), Datum::Micros)
     }
 
     /// Returns the name of a column of a stored row, or `None` if the column has been dropped.
@@ -189,22 +202,47 @@ impl Narrator<'_> {
     }
 
     pub(super) fn conditions(&self, table: u32, row: &Row, tests: &[FailedTest]) -> Vec<Condition> {
-        let operand = |term: &Term| match term {
-            Term::Column(at, value) => Operand::Column(Cell {
-                column: self.column(table, row, *at).unwrap_or_default(),
-                value: self.datum(value),
-            }),
-            Term::Value(value, columns) => Operand::Value {
-                value: self.datum(value),
-                columns: self.cells_at(table, row, columns.iter().copied()),
-            },
-            Term::List(items) => Operand::List(items.iter().map(|it| self.datum(it)).collect()),
-        };
-        Vec::from_iter(tests.iter().map(|test| Condition {
-            is_null: test.is_null,
-            left: operand(&test.left),
-            operator: test.operator.clone(),
-            right: test.right.as_ref().map(operand),
+        Vec::from_iter(tests.iter().map(|test| {
+            // Two texts are compared letter by letter, so their order need not be that of the times in them.
+            let has_timestamp = std::iter::once(&test.left)
+                .chain(&test.right)
+                .any(is_timestamp);
+            let datum = |value: &Value| {
+                if has_timestamp {
+                    self.datum(value)
+                } else {
+                    literal(value)
+                }
+            };
+            let operand = |term: &Term| match term {
+                Term::Column(at, value) => Operand::Column(Cell {
+                    column: self.column(table, row, *at).unwrap_or_default(),
+                    value: datum(value),
+                }),
+                Term::Value(value, columns) => Operand::Value {
+                    value: datum(value),
+                    columns: self.cells_at(table, row, columns.iter().copied()),
+                },
+                Term::List(items) => Operand::List(items.iter().map(datum).collect()),
+            };
+            // The simulators describe `NOT done` as `done IS FALSE`, but that test is never NULL.
+            let (operator, right) = match test.operator.as_deref() {
+                Some("IS FALSE") if test.is_null => {
+                    let value = literal(&Value::Bool(false));
+                    let columns = Vec::new();
+                    (
+                        Some("=".to_owned()),
+                        Some(Operand::Value { value, columns }),
+                    )
+                }
+                _ => (test.operator.clone(), test.right.as_ref().map(operand)),
+            };
+            Condition {
+                is_null: test.is_null,
+                left: operand(&test.left),
+                operator,
+                right,
+            }
         }))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Outcome;
+use rowlock_model::redact::mask;
 use rowlock_model::schedule::Choice;
 use rowlock_model::story::{Activity, ConnectionState, Life, OutputLine, WorkerState};
 
@@ -50,8 +51,11 @@ impl<'a> Narrator<'a> {
             let activities = self.activities(current).into_iter();
             // A worker may be about to repeat a statement that has only just failed.
             let end = self.moment(run.log.steps.len() - 1);
-            let failed = activities
-                .filter(|(call, _)| call.has_failed() && self.moment(call.end).micros < end.micros);
+            let failed = activities.filter(|(call, _)| {
+                call.has_failed()
+                    && self.moment(call.end).micros < end.micros
+                    && !current.iter().any(|other| other.may_repeat(call))
+            });
             state.abandoned = failed.map(|(_, activity)| activity).collect();
             let connections = BTreeSet::from_iter(current.iter().map(|call| call.connection));
             let connections = connections.into_iter();
@@ -172,8 +176,10 @@ impl<'a> Narrator<'a> {
         let steps = self.run.log.steps.iter().enumerate();
         let parts = steps.flat_map(|(at, step)| step.output.iter().map(move |part| (at, part)));
         let own = parts.filter(|(_, (name, _))| name == worker);
-        let lines =
-            own.flat_map(|(at, (_, text))| text.lines().map(move |line| (at, line.trim_end())));
+        // A secret of several lines, such as a private key, is recognizable only as a whole.
+        let own = Vec::from_iter(own.map(|(at, (_, text))| (at, mask(text))));
+        let lines = (own.iter())
+            .flat_map(|(at, text)| text.lines().map(move |line| (*at, line.trim_end())));
         // A worker that logs each poll would otherwise push its last error out of the list.
         let mut seen = BTreeSet::new();
         let latest = lines.rev().filter(|(_, line)| {

@@ -144,6 +144,7 @@ impl Explorer {
                     fate: shown.repetition.map_or(Fate::Other, |_| Fate::Repeated),
                     counted: Vec::from_iter(shown.repetition),
                     query: None,
+                    scheduled_steps: run.runner.steps().len(),
                 };
                 let faults = story::lasting_faults(run.judge.roster(), run.judge.history());
                 let steps = run.runner.steps().to_vec();

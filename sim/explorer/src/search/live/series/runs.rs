@@ -81,8 +81,8 @@ impl<R: Runner> SeriesRun<'_, R> {
         let overdue = entries.find(|entry| matches!(entry.record, Record::Overdue(_)));
         let verdict = match overdue {
             _ if finding.wait_micros.is_none() => finding.end.steps,
-            Some(entry) => entry.steps,
-            None => steps.len(),
+            Some(entry) if finding.stall.is_some() => entry.steps.max(finding.end.steps),
+            _ => steps.len(),
         };
         Box::new(Failure {
             steps: steps[..finding.end.steps].to_vec(),
