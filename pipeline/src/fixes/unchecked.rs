@@ -1,18 +1,22 @@
 //! Derives the advice that is shown if a finding has no verified fix. The advice says what the code
 //! must achieve, and is not verified by a search.
 
+use std::collections::BTreeSet;
+
 use rowlock_model::blame::{BlameKind, BlamedStatement};
 use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
-use rowlock_model::sql_text::fold;
+use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::sql_text::{Statement, fold};
 use rowlock_model::{Dialect, ErrorClass, Isolation, Outcome};
 use rowlock_oracle::reads_session;
 use rowlock_reports::blame::{has_check, is_in_routine};
 use rowlock_reports::fixes::{MigrationNeed, Need, Unchecked};
+use rowlock_scenarios::scenario::Body;
 
 use super::history::{History, Sent};
 use super::migration::{Migration, names_any};
-use super::statement::is_row_query;
+use super::statement::{is_row_query, pattern};
 
 /// Returns the unverified advice for a violation. It concerns the migration or the expired lease if
 /// one is involved, and otherwise the first pair of blamed statements: the stale read (`check`) and
@@ -27,7 +31,10 @@ pub(super) fn advice(history: &History<'_>, dialect: Dialect) -> Option<Unchecke
     if let Some(migration) = Migration::find(history, dialect) {
         return Some(migration.advice());
     }
-    if let Some(advice) = refused_upgrade(history).or_else(|| expired_lease(history)) {
+    if let Some(advice) = refused_upgrade(history)
+        .or_else(|| expired_lease(history))
+        .or_else(|| released_job(history))
+    {
         return Some(advice);
     }
     let blame = history.violation.blame.first()?;
@@ -258,5 +265,92 @@ fn expired_lease(history: &History<'_>) -> Option<Unchecked> {
         table: Some(claim.table.clone()),
         check: history.sender(history.at(claim.step)?),
         act: history.sender(history.at(takeover)?),
+    })
+}
+
+/// Like [`expired_lease`], if no stored deadline shows the end of the lease, as when a maintenance task
+/// has released the job. Among the steps on which the violation depends, one job is claimed at two
+/// different times, another write lies between, and the first handler is still at work at the second claim.
+///
+/// This rule is only for the steps of a scenario file. For programs, the story of the job finds an expired lease.
+fn released_job(history: &History<'_>) -> Option<Unchecked> {
+    let violation = history.violation;
+    let is_failure = |event: &Event| {
+        matches!(
+            event.choice,
+            Choice::Crash(_) | Choice::Kill(_) | Choice::LoseConnection(..)
+        )
+    };
+    let is_of_program = |sent: &Sent<'_>| matches!(sent.process.body, Body::External(_));
+    if violation.schedule.events.iter().any(is_failure) || history.all().any(is_of_program) {
+        return None;
+    }
+    let writes = history.statements.iter().filter(|sent| {
+        violation.relevant_events.contains(&sent.event)
+            && sent.has_rows()
+            && !sent.statement.writes().is_empty()
+    });
+    // A claim returns a row for each of its jobs, usually with the ID in the first column.
+    let jobs = |sent: &Sent<'_>| match sent.outcome {
+        Some(Outcome::Done(result)) => {
+            Vec::from_iter(result.rows.iter().filter_map(|row| row.first().cloned()))
+        }
+        _ => Vec::new(),
+    };
+    let is_advance = |event: &Event| matches!(event.choice, Choice::Advance(1..));
+    let is_repeated_after = |step: usize| {
+        let later = violation.relevant_events.iter().filter(|at| **at > step);
+        let mut texts =
+            later.filter_map(|at| violation.schedule.events[*at].action()?.effect_text());
+        let mut seen = BTreeSet::new();
+        texts.any(|text| !seen.insert(text))
+    };
+    let mut claims = writes.clone().filter(|claim| {
+        violation
+            .blame
+            .iter()
+            .all(|blame| blame.check.event == claim.event)
+    });
+    claims.find_map(|claim| {
+        let is_holder = |sent: &Sent<'_>| sent.process.label == claim.process.label;
+        let next_write = writes
+            .clone()
+            .find(|sent| sent.event > claim.event && is_holder(sent))
+            .filter(|sent| sent.site != claim.site);
+        // A worker with several handlers can itself release the job and claim it again. The two
+        // handlers have then overlapped if both report their event after the second claim.
+        let overlaps = |other: &Sent<'_>| {
+            (!is_holder(other) && next_write.is_some_and(|write| write.event > other.event))
+                || is_repeated_after(other.event)
+        };
+        let claimed = jobs(claim);
+        let takeover = history.alike(claim).find(|other| {
+            other.event > claim.event
+                && overlaps(other)
+                && jobs(other).iter().any(|job| claimed.contains(job))
+        })?;
+        // A release that needs no time to pass is a bug of its own, and not the end of a lease.
+        let advance =
+            (claim.event..takeover.event).find(|at| is_advance(&violation.schedule.events[*at]))?;
+        // The release may be a part of a batch, which `writes` lacks.
+        let mut between = violation
+            .relevant_events
+            .iter()
+            .filter(|at| (advance..takeover.event).contains(at));
+        let is_released = between.any(|at| {
+            let sent = violation.schedule.events[*at].statement.iter();
+            let mut parts =
+                sent.flat_map(|sent| Statement::batch(&sent.sql, claim.statement.dialect()));
+            parts.any(|part| {
+                !part.writes().is_empty() && pattern(&part) != pattern(&claim.statement)
+            })
+        });
+        is_released.then(|| Unchecked {
+            need: lease_need(history),
+            snapshot_level: None,
+            table: claim.statement.table().map(|table| table.name),
+            check: history.sender(claim),
+            act: history.sender(takeover),
+        })
     })
 }
