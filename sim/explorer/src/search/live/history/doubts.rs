@@ -16,8 +16,6 @@ pub(crate) struct Doubt {
     jobs: u32,
     /// Whether the worker has lost a connection. If not, it is in doubt because another worker has shut down.
     pub(crate) has_lost_connection: bool,
-    /// How many of the worker's attempts to connect have failed since it came into doubt.
-    pub(crate) refusals: u64,
 }
 
 /// A `LISTEN` whose connection was lost, and that the worker has not repeated.
@@ -70,13 +68,6 @@ impl Doubts {
                     waited: None,
                 },
             );
-        }
-    }
-
-    /// Records that `count` attempts of a worker to connect have failed.
-    pub(super) fn note_refusals(&mut self, worker: usize, count: u64) {
-        if let Some(doubt) = self.workers.get_mut(&worker) {
-            doubt.refusals += count;
         }
     }
 

@@ -61,11 +61,6 @@ pub(crate) enum Record {
         worker: usize,
         connections: Vec<usize>,
     },
-    /// This many attempts of a worker to connect have failed.
-    Refused {
-        worker: usize,
-        count: u64,
-    },
     /// A worker that has got `SIGTERM` ends.
     Stopped {
         worker: usize,

@@ -279,7 +279,6 @@ impl Summary {
                 worker,
                 connections,
             } => self.doubts.note_loss(*worker, connections, self.jobs),
-            Record::Refused { worker, count } => self.doubts.note_refusals(*worker, *count),
             Record::Started { worker } => drop(self.alive.insert(*worker)),
             Record::Exited { worker, .. } => {
                 self.alive.remove(worker);

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use rowlock_engine::trace::TraceEvent;
-use rowlock_model::Value;
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::schedule::Choice;
 
 use super::sites;
 use super::state::{Episode, Stop};
-use crate::runtime::{PRODUCER_FAILURE_EVENT, REFUSALS_EVENT, RESTART_EVENT};
+use crate::runtime::{PRODUCER_FAILURE_EVENT, RESTART_EVENT};
 use crate::search::live::history::{Ending, EventRole, Exit, Record, RowChange, Writer};
 use crate::search::live::plan::{Order, Wakener};
 use crate::search::live::runner::RESTART_DELAY;
@@ -257,12 +256,6 @@ impl Episode<'_> {
         }
         if self.global.was_silent_timer() {
             self.record(Record::SilentTimer { worker });
-        }
-        if let Some(event) = self.emitted(worker, REFUSALS_EVENT)
-            && let Value::Int(count) = event.values[0]
-        {
-            let count = count.unsigned_abs();
-            self.record(Record::Refused { worker, count });
         }
         if self.emitted(worker, RESTART_EVENT).is_some() {
             self.record_exit(worker, Exit::Failure)
