@@ -130,7 +130,7 @@ fn a_job_that_repeats_a_statement_is_followed_to_its_end() {
 
 #[test]
 #[ignore = "long"]
-fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
+fn a_pause_outlasts_a_lease_unless_the_delays_are_limited() {
     let worker = unfenced_worker("due < now() - interval '30 s'", 5);
     let check = |option| {
         run(
@@ -139,7 +139,9 @@ fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
             &worker,
         )
     };
-    assert_reports(&check(&[]), 1, &["pauses for", "`--max-delay` below"]);
+    let found = check(&[]);
+    assert_reports(&found, 1, &["pauses for 30 s", "Expired lease"]);
+    assert!(!found.1.contains("`--max-delay`"), "{}", found.1);
     assert_reports(&check(&["--faults=none"]), 0, &["no delays"]);
     let short = check(&["--faults=delay=1", "--max-delay=10s"]);
     assert_reports(&short, 0, &["of up to 10 s"]);
@@ -229,7 +231,7 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
     assert_reports(
         &check("--faults=delay=1"),
         1,
-        &["  start\n", "`--max-delay` below 31 s"],
+        &["31 s  sh-2  starts\n", "pauses for 31 s", "Expired lease"],
     );
 }
 
@@ -252,13 +254,13 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
         "UPDATE counter SET due = now() + interval '30 s', n = :seconds+0 \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
     );
-    assert_reports(&lease_in_sql, 1, &["`--max-delay` below"]);
+    assert_reports(&lease_in_sql, 1, &["pauses for"]);
     let leases = check(
         once,
         "UPDATE counter SET n = :seconds+30 WHERE n < :seconds+0 RETURNING n; exit-unless-row; \
          report leased",
     );
-    assert_reports(&leases, 1, &["`--max-delay` below"]);
+    assert_reports(&leases, 1, &["pauses for"]);
 }
 
 #[test]
@@ -274,18 +276,18 @@ fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
         "CREATE TABLE job (lease text); INSERT INTO job VALUES ('2000-01-01');",
         "UPDATE job SET lease = :due WHERE lease::timestamptz < :now RETURNING 1",
     );
-    assert_reports(&lease_as_text, 1, &["`--max-delay` below"]);
+    assert_reports(&lease_as_text, 1, &["pauses for"]);
     let key = check(
         "CREATE TABLE job (hour timestamptz PRIMARY KEY);",
         "INSERT INTO job VALUES (date_trunc('hour', :now::timestamptz)) \
          ON CONFLICT DO NOTHING RETURNING 1",
     );
-    assert_reports(&key, 1, &["`--max-delay` below"]);
+    assert_reports(&key, 1, &["pauses for"]);
     let stored_key = check(
         "CREATE TABLE job (at timestamptz(0) UNIQUE);",
         "INSERT INTO job VALUES (:now) ON CONFLICT DO NOTHING RETURNING 1",
     );
-    assert_reports(&stored_key, 1, &["`--max-delay` below"]);
+    assert_reports(&stored_key, 1, &["pauses for"]);
     let routine = check(
         "CREATE TABLE job (at timestamptz); INSERT INTO job VALUES ('2000-01-01');
          CREATE FUNCTION claim(p timestamptz) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
@@ -293,7 +295,7 @@ fn a_pause_is_explored_wherever_the_server_inspects_a_time() {
          END $$;",
         "SELECT 1 WHERE claim(:now)",
     );
-    assert_reports(&routine, 1, &["`--max-delay` below"]);
+    assert_reports(&routine, 1, &["pauses for"]);
 }
 
 #[test]
@@ -345,7 +347,7 @@ fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
          RETURNING n; exit-unless-row; report leased",
     );
     let found = run(directory().path(), &["--at-most-once=leased"], &worker);
-    assert_reports(&found, 1, &["`--max-delay` below 5 s"]);
+    assert_reports(&found, 1, &["pauses for 5 s"]);
 }
 
 #[test]

@@ -38,7 +38,10 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
         "of series 3",
     ];
     assert_reports(&found, 1, &expected);
-    assert!(found.1.lines().count() <= 40, "{}", found.1);
+    let lines = found.1.lines();
+    let story = lines.skip_while(|line| !line.starts_with("What happened to job 1"));
+    let story = story.take_while(|line| !line.starts_with("-v shows"));
+    assert!((1..=40).contains(&story.count()), "{}", found.1);
 }
 
 #[test]
