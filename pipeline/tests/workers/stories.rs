@@ -1,14 +1,23 @@
-//! Tests the facts in the story of a job. The harness verifies the story of every violation that any test finds,
-//! so that needs no runs of its own.
+//! Tests the facts in the story of a job. The harness verifies the story of every violation that any test finds.
+//! The tests at the end of this file check what particular stories say, and what they must not say.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use rowlock_model::fault::FaultKind::{Crash, Delay};
 use rowlock_model::fault::{NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS};
+use rowlock_model::redact::mask;
 use rowlock_model::story::{
     Cell, Condition, Datum, Fate, Happening, JobStory, Operand, ScanFinding, WriteKind,
 };
 use rowlock_model::verdict::Violation;
+use rowlock_scripted::Process;
+use rowlock_scripted::postgres::Connection;
+
+use crate::check::{Check, Outcome, Report};
+use crate::poller::{
+    Idle, Poller, claim, finish, ids, queue, queue_with, report_handled, run, sleep,
+};
 
 type Values = BTreeMap<String, Datum>;
 
@@ -90,7 +99,16 @@ fn verify_condition(condition: &Condition, row: &[Cell]) {
             Operand::Value { value, columns } => (vec![value.clone()], &columns[..]),
             Operand::List(items) => (items.clone(), &[][..]),
         };
-        assert!(cells.iter().all(|cell| row.contains(cell)), "{condition:?}");
+        // A row shows a time in a text as an offset, whereas a comparison of two texts shows them as they are.
+        let is_in_row = |cell: &Cell| {
+            row.iter().any(|stored| match (&stored.value, &cell.value) {
+                (Datum::Micros(_), Datum::Literal(text)) => {
+                    stored.column == cell.column && text.starts_with('\'')
+                }
+                _ => stored == cell,
+            })
+        };
+        assert!(cells.iter().all(is_in_row), "{condition:?}");
         value
     };
     let left = value(&condition.left).remove(0);
@@ -124,4 +142,266 @@ fn verify_condition(condition: &Condition, row: &[Cell]) {
         Some(other) => panic!("add the operator `{other}` to this test"),
     };
     assert!(!is_true, "{condition:?}");
+}
+
+const HANDLED: &str = "job {n} handled";
+
+/// Runs the series without a fault, and asserts that it loses a job.
+fn losing(check: Check) -> Report {
+    let report = check.first_series().run();
+    report.assert_says("violated: no job is lost");
+    report
+}
+
+#[test]
+fn a_takeover_shows_the_heartbeat_that_was_too_old() {
+    async fn main(process: Process, name: &str) -> Outcome {
+        const RELEASE: &str = "UPDATE job SET owner = NULL WHERE owner IN \
+            (SELECT name FROM heartbeat WHERE seen < now() - interval '30 seconds')";
+        let db = &mut Connection::open(&process).await?;
+        let beat = format!(
+            "INSERT INTO heartbeat VALUES ('{name}', now()) ON CONFLICT (name) DO UPDATE SET seen = now()"
+        );
+        let take = claim(&format!("owner = '{name}'"), "owner IS NULL", 1);
+        loop {
+            run(db, &beat).await?;
+            run(db, RELEASE).await?;
+            for job in ids(db, &take, &[]).await? {
+                finish(&process, db, job).await?;
+            }
+            sleep(&process, 5.0).await;
+        }
+    }
+    queue_with("CREATE TABLE heartbeat (name text PRIMARY KEY, seen timestamptz)")
+        .process("left", 1, |process| main(process, "left"))
+        .process("right", 1, |process| main(process, "right"))
+        .at_most_once(HANDLED)
+        .sweep(Delay)
+        .run()
+        .assert_fails("none: no violation; delay: violated: at most once")
+        .assert_says("SQL: UPDATE job SET owner = NULL WHERE owner IN")
+        .assert_says("examines heartbeat (name = ")
+        .assert_says("only because the clock had advanced")
+        .assert_omits("Check then");
+}
+
+#[test]
+fn a_worker_that_waits_for_its_own_advisory_lock_says_so() {
+    async fn main(process: Process) -> Outcome {
+        let first = &mut Connection::open(&process).await?;
+        let second = &mut Connection::open(&process).await?;
+        while !run(first, "SELECT id FROM job").await? {
+            sleep(&process, 5.0).await;
+        }
+        run(first, "SELECT pg_advisory_lock(42)").await?;
+        run(second, "SELECT pg_advisory_lock(42)").await.map(drop)
+    }
+    let idler = Poller::new("SELECT 1 WHERE false");
+    losing(idler.add_to(queue().process("scheduler", 1, main), 1))
+        .assert_says("connection 1 has had the advisory lock 42 since")
+        .assert_says("connection 2 has waited since")
+        .assert_says("for a lock (advisory 42), blocked by its own connection 1");
+}
+
+#[test]
+fn a_job_that_was_merged_into_a_running_one_follows_that_row() {
+    async fn main(process: Process) -> Outcome {
+        const CLAIM: &str = "UPDATE job SET is_taken = true WHERE NOT is_taken RETURNING id, items";
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for row in db.execute(CLAIM, &[]).await?.rows {
+                sleep(&process, 5.0).await;
+                for item in row.get::<String>(1).split(' ') {
+                    report_handled(&process, item.parse().unwrap());
+                }
+                run(db, "DELETE FROM job WHERE id = 1").await?;
+            }
+            sleep(&process, 1.0).await;
+        }
+    }
+    let setup = "CREATE TABLE job (id int PRIMARY KEY, items text, is_taken bool DEFAULT false)";
+    let enqueue = "INSERT INTO job VALUES (1, '{n}') \
+        ON CONFLICT (id) DO UPDATE SET items = job.items || ' ' || excluded.items";
+    losing(Check::new(setup, enqueue).workers(main))
+        .assert_says("updates job (id = 1): items '")
+        .assert_says("deletes job (id = 1)")
+        .assert_says("was inserted for job");
+}
+
+#[test]
+fn a_secret_from_the_last_polls_is_masked() {
+    const TOKEN: &str = "q7Zr2Lm9Xv4Kp8Tn3Wb6";
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        let start = process.monotonic_clock();
+        loop {
+            if (process.monotonic_clock() - start).as_secs() > 12 * 3_600 {
+                db.execute("SELECT id FROM job WHERE session_token = $1", &[&TOKEN])
+                    .await?;
+            }
+            run(db, "SELECT id FROM job WHERE attempts > 0").await?;
+            sleep(&process, 600.0).await;
+        }
+    }
+    losing(queue_with("ALTER TABLE job ADD session_token text").workers(main))
+        .assert_says("WHERE session_token = $1");
+    assert_ne!(mask(TOKEN), TOKEN);
+}
+
+#[test]
+fn a_lock_ends_with_its_statement_only_outside_a_transaction() {
+    const CLAIM: &str = "SELECT id FROM job ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED";
+    const REMARK: &str = "no transaction is open";
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "BEGIN").await?;
+            for job in ids(db, CLAIM, &[]).await? {
+                report_handled(&process, job);
+                sleep(&process, 1.0).await;
+                run(db, &format!("DELETE FROM job WHERE id = {job}")).await?;
+            }
+            run(db, "COMMIT").await?;
+            sleep(&process, 5.0).await;
+        }
+    }
+    let crashed = queue()
+        .workers(main)
+        .at_most_once(HANDLED)
+        .sweep(Crash)
+        .run();
+    crashed.assert_says("FAULT: crashes").assert_omits(REMARK);
+    let unlocked = Poller::new(CLAIM).check().first_series().run();
+    unlocked.assert_says(REMARK);
+}
+
+#[test]
+fn a_claim_that_is_rolled_back_has_searched_the_table() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "BEGIN").await?;
+            run(db, &claim("attempts = 1", "attempts = 0", 1)).await?;
+            run(db, "ROLLBACK").await?;
+            sleep(&process, 600.0).await;
+        }
+    }
+    losing(queue().process("worker", 1, main))
+        .assert_says("the worker received the row")
+        .assert_omits("No worker has searched");
+}
+
+#[test]
+fn a_claim_of_another_key_has_searched_the_table() {
+    let worker = Poller {
+        maintenance: &["UPDATE job SET attempts = 0 WHERE id = 1000"],
+        idle: Idle::Sleep(600.0),
+        ..Poller::new("SELECT 1 WHERE false")
+    };
+    losing(worker.add_to(queue_with("INSERT INTO job (id) VALUES (1000)"), 1))
+        .assert_says("false: id (1) = 1000")
+        .assert_omits("No worker has searched");
+}
+
+#[test]
+fn a_race_for_a_job_that_was_put_off_is_no_expired_lease() {
+    const DEFER: &str =
+        "UPDATE job SET attempts = 1, due = now() + interval '10 seconds' WHERE attempts = 0";
+    const DUE: &str =
+        "SELECT id FROM job WHERE attempts = 1 AND owner IS NULL AND due <= now() LIMIT 1";
+    // The worker that puts the job off is the slower one, so the other is the first to write it afterward.
+    async fn main(process: Process, defers: bool) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            if defers && run(db, "SELECT 1 FROM job WHERE attempts = 0").await? {
+                run(db, DEFER).await?;
+            }
+            for job in ids(db, DUE, &[]).await? {
+                sleep(&process, if defers { 20.0 } else { 10.0 }).await;
+                db.execute("UPDATE job SET owner = 'taken' WHERE id = $1", &[&job])
+                    .await?;
+                report_handled(&process, job);
+            }
+            sleep(&process, 5.0).await;
+        }
+    }
+    queue()
+        .process("slow", 1, |process| main(process, true))
+        .process("fast", 1, |process| main(process, false))
+        .first_series()
+        .run()
+        .assert_omits("Expired lease")
+        .assert_says("Check then act");
+}
+
+#[test]
+fn an_end_condition_of_programs_that_exit_is_no_lost_job() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        let next = ids(db, "SELECT n FROM counter", &[]).await?[0] + 1;
+        sleep(&process, 1.0).await;
+        db.execute("UPDATE counter SET n = $1", &[&next])
+            .await
+            .map(drop)
+    }
+    let property = toml::toml! {
+        name = "both count"
+        sql = "SELECT n FROM counter WHERE n <> 2"
+    };
+    Check::new(
+        "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)",
+        "",
+    )
+    .without("enqueue")
+    .without("handled")
+    .workers(main)
+    .with("at_end", vec![property])
+    .first_series()
+    .run()
+    .assert_fails("none: violated: both count")
+    .assert_says("Lost update")
+    .assert_omits("Why nothing took it");
+}
+
+#[test]
+fn a_condition_shows_texts_as_texts_and_a_negated_null_as_a_comparison() {
+    let setup = r#"ALTER TABLE job ADD done bool, ADD stamp text DEFAULT to_char(now(), 'YYYY-MM-DD"T"HH24:MI:SS')"#;
+    let worker = Poller {
+        maintenance: &["SELECT id FROM job WHERE NOT done"],
+        idle: Idle::Sleep(600.0),
+        ..Poller::new("SELECT id FROM job WHERE stamp = to_char(created, 'YYYY-MM-DD HH24:MI:SS')")
+    };
+    losing(worker.add_to(queue_with(setup), 1))
+        .assert_says("false: stamp ('")
+        .assert_says("NULL: done (NULL) = false");
+}
+
+#[test]
+fn a_statement_is_run_again_with_the_settings_of_its_session() {
+    async fn main(process: Process, schema: &str) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        run(db, &format!("SET search_path = {schema}")).await?;
+        run(db, "SELECT id FROM job").await?;
+        Poller::new("SELECT 1 WHERE false")
+            .main(process.clone())
+            .await
+    }
+    let check = |schema: &'static str| {
+        let queue = queue_with("CREATE SCHEMA old; CREATE TABLE old.job (id int PRIMARY KEY)");
+        losing(queue.process("worker", 1, move |process| main(process, schema)))
+    };
+    check("public").assert_says("would match now");
+    check("old").assert_omits("would match now");
+}
+
+#[test]
+fn a_poll_on_an_old_snapshot_still_runs() {
+    let worker = Poller {
+        startup: &["BEGIN ISOLATION LEVEL REPEATABLE READ"],
+        idle: Idle::Sleep(600.0),
+        ..Poller::new("SELECT id FROM job")
+    };
+    losing(worker.add_to(queue(), 1))
+        .assert_says("the snapshot of the transaction is older")
+        .assert_omits("has not run since");
 }

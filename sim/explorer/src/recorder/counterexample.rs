@@ -55,6 +55,7 @@ impl ActiveExploration {
             self.switch_plans(&violation.schedule.plans);
             self.add_story_of_search(violation);
             self.explain(violation, None);
+            self.mark_repeated_job(violation);
             story::mark_steps(violation);
         }
         // A search that stops at its first violation only needs to report one race. Its races are

@@ -425,14 +425,19 @@ impl Log {
 
     /// Returns whether a job has been added, or a worker is still running at the end.
     pub(super) fn has_jobs_or_running_workers(&self) -> bool {
+        let is_end =
+            |step: &Step| step.exit.is_some() || matches!(step.event.choice, Choice::Crash(_));
         let is_running = |worker: &Process| {
-            let last = self
+            // The sessions of a process can end in steps that follow its exit.
+            let mut own = self
                 .steps
                 .iter()
-                .rfind(|step| step.process() == worker.name);
-            last.is_some_and(|step| {
-                step.exit.is_none() && !matches!(step.event.choice, Choice::Crash(_))
-            })
+                .filter(|step| step.process() == worker.name)
+                .peekable();
+            own.peek().is_some()
+                && !own
+                    .rfind(|it| it.is_start() || is_end(it))
+                    .is_some_and(is_end)
         };
         self.steps
             .iter()

@@ -25,6 +25,7 @@ use rowlock_engine::{interrupt, limits};
 use rowlock_model::Property;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::fault::{NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS};
 use rowlock_model::observed::{Observed, ObservedInput};
 use rowlock_model::schedule::{Choice, Event};
@@ -65,9 +66,7 @@ impl ActiveExploration {
         log.faults.extend_from_slice(faults);
         log.remember_secrets();
         let mut subject = subject.clone();
-        let is_of_workers =
-            self.global.config.has_lasting_workers || log.has_jobs_or_running_workers();
-        let is_end_of_programs = subject.fate == Fate::Lost && !is_of_workers;
+        let is_end_of_programs = subject.fate == Fate::Lost && !log.has_jobs_or_running_workers();
         if is_end_of_programs {
             subject.fate = Fate::Other;
         }
@@ -140,6 +139,40 @@ impl ActiveExploration {
         self.add_story(violation, Steps::Schedule(&schedule), &[]);
         let is_unwanted = |story: &mut Box<JobStory>| !is_of_workers && story.takeover.is_none();
         violation.story.take_if(is_unwanted);
+    }
+
+    /// Marks the steps that concern a repeated job, in a counterexample that has neither a story nor a known cause. It
+    /// does so only if each process that has reported the event has written the job's rows.
+    pub(super) fn mark_repeated_job(&mut self, violation: &mut Violation) {
+        let events = &violation.schedule.events;
+        let is_report = |at: &usize| events[*at].action().is_some_and(ClientAction::is_effect);
+        let counted = Vec::from_iter(violation.relevant_events.iter().copied().filter(is_report));
+        let is_unexplained =
+            (violation.trace.as_ref()).is_some_and(|it| it.cause.pattern.is_none());
+        if violation.story.is_some() || !is_unexplained || fate(events, &counted) != Fate::Repeated
+        {
+            return;
+        }
+        let steps = Steps::Schedule(&violation.schedule);
+        let Some((log, _)) = interrupt::suspended(|| Log::replay(&mut self.global, steps)) else {
+            return;
+        };
+        let subject = Subject {
+            fate: Fate::Repeated,
+            counted,
+            ..Subject::default()
+        };
+        let run = Run::new(&log);
+        let (entries, _) = Narrator::new(&run, &subject, None).entries();
+        let has_written = |at: &usize| {
+            let mut own = entries
+                .iter()
+                .filter(|it| it.worker == log.steps[*at].process());
+            own.any(|entry| matches!(entry.what, Happening::Write { .. }))
+        };
+        if subject.counted.iter().all(has_written) {
+            mark(&mut violation.relevant_events, events, &entries);
+        }
     }
 }
 
@@ -276,17 +309,23 @@ pub(super) fn mark_steps(violation: &mut Violation) {
     let Some(story) = &violation.story else {
         return;
     };
-    let events = &violation.schedule.events;
-    let steps = story.entries.iter().map(|entry| entry.at.step);
-    let steps = steps.filter(|at| {
-        let event = events.get(*at);
-        event.is_some_and(|event| !matches!(event.choice, Choice::Advance(_)))
-    });
-    let relevant = &mut violation.relevant_events;
-    relevant.extend(steps.flat_map(|at| [super::start_of(events, at), at]));
-    relevant.sort_unstable();
-    relevant.dedup();
+    mark(
+        &mut violation.relevant_events,
+        &violation.schedule.events,
+        &story.entries,
+    );
     if telling(violation).is_none() {
         violation.story = None;
     }
+}
+
+/// Adds the steps of `entries` that are among `events` to `relevant`.
+fn mark(relevant: &mut Vec<usize>, events: &[Event], entries: &[Entry]) {
+    let steps = entries.iter().map(|entry| entry.at.step).filter(|at| {
+        let event = events.get(*at);
+        event.is_some_and(|event| !matches!(event.choice, Choice::Advance(_)))
+    });
+    relevant.extend(steps.flat_map(|at| [super::start_of(events, at), at]));
+    relevant.sort_unstable();
+    relevant.dedup();
 }

@@ -580,3 +580,56 @@ impl Projection {
         is_identified.then_some(keys * self.columns.len() + others)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the ID and the line of each call of one pattern, which is given by its number and the line on its stack.
+    fn identities(calls: &[(i32, Option<u32>)]) -> Vec<(usize, Option<u32>)> {
+        let calls = Vec::from_iter(calls.iter().map(|(number, line)| Sending {
+            pattern: "UPDATE job SET status =".to_owned(),
+            numbers: vec![*number],
+            source: line.map(|line| Source {
+                line,
+                ..Source::default()
+            }),
+        }));
+        let found = identify(&calls).into_iter();
+        found
+            .map(|(_, id, source)| (id, source.map(|it| it.line)))
+            .collect()
+    }
+
+    #[test]
+    fn a_call_without_a_stack_gets_only_the_line_of_an_equal_statement() {
+        let found = identities(&[(2, Some(30)), (2, None), (3, None)]);
+        assert_eq!(found, [(0, Some(30)), (0, Some(30)), (2, None)]);
+        let found = identities(&[(2, Some(30)), (3, Some(40)), (3, None)]);
+        assert_eq!(found[2], (1, Some(40)));
+        let found = identities(&[(2, Some(30)), (2, Some(40)), (2, None)]);
+        assert_eq!(found[2], (2, None));
+    }
+
+    /// Returns whether a result with these columns and values can come from the row `(7, 8, 9)`.
+    fn is_source(key: &[usize], result: &[(&str, i64)]) -> bool {
+        let columns = ["queue", "id", "state"].map(str::to_owned);
+        let (names, values): (Vec<_>, Vec<_>) = result
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), Value::Int(*value)))
+            .unzip();
+        let projection = Projection::new(&names, &columns, key.to_vec());
+        projection
+            .likeness(&values, &[7, 8, 9].map(Value::Int))
+            .is_some()
+    }
+
+    #[test]
+    fn a_row_is_received_only_with_its_key() {
+        assert!(is_source(&[1], &[("job_id", 8), ("other", 1)]));
+        assert!(!is_source(&[1], &[("state", 9), ("count", 1)]));
+        assert!(is_source(&[], &[("state", 9)]));
+        assert!(is_source(&[0, 1], &[("id", 8), ("state", 9)]));
+        assert!(!is_source(&[0, 1], &[("queue", 7), ("count", 1)]));
+    }
+}
