@@ -67,13 +67,13 @@ impl ActiveExploration {
         log.remember_secrets();
         let mut subject = subject.clone();
         let is_end_of_programs = subject.fate == Fate::Lost && !log.has_jobs_or_running_workers();
-        if is_end_of_programs {
-            subject.fate = Fate::Other;
-        }
         if subject.fate == Fate::Lost {
             // Running the programs through all later polls would take the budget of the remaining rows.
             let last = log.last_news(subject.scheduled_steps);
             requests.origins.retain(|(step, ..)| *step <= last);
+        }
+        if is_end_of_programs {
+            subject.fate = Fate::Other;
         }
         log.stacks = interrupt::suspended(|| self.stacks_of(&requests));
         // The derivation runs statements in states in which they have never run, so the limits apply to it.

@@ -562,8 +562,10 @@ impl Projection {
     /// Returns how well a stored row fits a row of the result, or `None` if it is not known to be its source.
     fn likeness(&self, values: &[Value], image: &[Value]) -> Option<usize> {
         let (mut keys, mut others) = (0, 0);
+        let mut has_last_key = false;
         for (at, ((positions, is_named), stored)) in self.columns.iter().zip(image).enumerate() {
             let is_equal = positions.iter().any(|it| values.get(*it) == Some(stored));
+            has_last_key |= is_equal && self.key.last() == Some(&at);
             match (is_equal, self.key.contains(&at)) {
                 (true, true) => keys += 1,
                 (true, false) => others += 1,
@@ -572,10 +574,11 @@ impl Projection {
             }
         }
         // `SELECT state, count(*) ... GROUP BY state` has a value of the row, but does not return that row. The
-        // grouped column may be a part of the key, such as the name of a queue.
+        // grouped column may be a part of the key, such as the name of a queue. The result must therefore have the
+        // last column of the key, or consist only of values of the row.
         let is_identified = match keys {
             0 => self.key.is_empty() && others > 0,
-            _ => keys == self.key.len() || keys + others >= values.len().min(2),
+            _ => has_last_key || (values.len() > 1 && keys + others >= values.len()),
         };
         is_identified.then_some(keys * self.columns.len() + others)
     }
@@ -631,5 +634,10 @@ mod tests {
         assert!(is_source(&[], &[("state", 9)]));
         assert!(is_source(&[0, 1], &[("id", 8), ("state", 9)]));
         assert!(!is_source(&[0, 1], &[("queue", 7), ("count", 1)]));
+        assert!(!is_source(&[0, 1], &[("queue", 7)]));
+        assert!(!is_source(
+            &[0, 1],
+            &[("queue", 7), ("state", 9), ("count", 1)]
+        ));
     }
 }
