@@ -183,7 +183,8 @@ impl<'a> Episodes<'a> {
         }
     }
 
-    /// Runs `series`, or takes its result from the second thread.
+    /// Runs `series`, or takes its result from the second thread. If no steps are left, a series with a fault counts
+    /// only if that thread has found a violation in it.
     fn run(&mut self, series: Series, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         let Ok(runner) = &self.runner else {
             return;
@@ -201,6 +202,7 @@ impl<'a> Episodes<'a> {
                 meter.charge_second_thread(finished.used);
                 finished
             }
+            None if limits.all == 0 && series.fault.is_some() => return,
             None => runner.run(self.task(series, meter), on_progress, &|used| {
                 let steps = limits.shrinking_after(used);
                 if steps > 0 {
@@ -331,10 +333,10 @@ impl<'a> Episodes<'a> {
         let mut has_advanced = false;
         let pass = self.share_out(extent, meter);
         for (at, series) in pass.iter().enumerate() {
-            if self.limits(*series, meter).all == 0 || !self.may_continue() {
+            if !self.may_continue() {
                 return false;
             }
-            if at == 0 {
+            if at == 0 && self.limits(*series, meter).all > 0 {
                 self.offer(
                     &Vec::from_iter(pass[1..].iter().copied().chain(later)),
                     meter,
@@ -428,9 +430,11 @@ impl<'a> Episodes<'a> {
             && (found.verdict.is_clean_sample()
                 || (self.case.has_contract() && found.verdict.violation().is_some()))
         {
+            // The headline and the table of a pass already count the points that are missing.
             let note = Note::coverage(
                 "the budget was too small for a fault at every point; to reach all, ",
-            );
+            )
+            .in_background();
             found
                 .notes
                 .push(note.setting_to(Setting::Budget, &steps.to_string(), ""));

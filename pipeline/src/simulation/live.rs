@@ -664,7 +664,7 @@ fn vacuity(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use rowlock_explorer::Extent;
     use rowlock_model::fault::FaultKind;
     use rowlock_model::live::LiveScope;
@@ -683,7 +683,7 @@ pub(super) mod tests {
         Scenario::parse(source).unwrap().cases[0].clone()
     }
 
-    pub(in crate::simulation) fn violated() -> Verdict {
+    pub(crate) fn violated() -> Verdict {
         let violation = serde_json::json!({
             "property": rowlock_model::Property::Failed,
             "detail": "",

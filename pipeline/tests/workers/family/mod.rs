@@ -239,7 +239,8 @@ mod designs {
             .assert_is_short()
             .assert_passes("none: once; delay, crash, drop, kill, outage, shutdown: twice")
             .assert_says("was still running 30 s after SIGTERM")
-            .assert_says("the budget was too small for a fault at every point");
+            .assert_says("faults at only")
+            .assert_says_if_verbose("the budget was too small for a fault at every point");
     }
 
     #[test]
