@@ -229,7 +229,7 @@ fn lateness(quiet: i64, silent_timers: u32) -> i64 {
     for_quiet.max(for_silence)
 }
 
-/// Returns the first time from `time` on that is just after a full hour on the wall clock.
+/// Returns the first time from `time` on that is just after a full hour of UTC.
 ///
 /// Timers that are late never carry the clock beyond that time. A scheduler in the manner of cron may skip a task
 /// whose time it has missed by a second, and would otherwise never run the task that recovers a job. Nearly all

@@ -10,7 +10,7 @@ use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::SHORT_SETTLING;
 
-/// The backlogs after the first may use the steps that the check had left when the series began, divided by this number.
+/// The backlogs after the first may use the steps that the check had left when the series was planned, divided by this number.
 const BUDGET_DIVISOR: u64 = 10;
 
 impl<R: Runner> SeriesRun<'_, R> {

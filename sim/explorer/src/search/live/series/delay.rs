@@ -13,7 +13,7 @@ use crate::search::live::plan::{Action, Fault, Plan, Punctuality};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::{SECOND, millis};
 
-/// The measurement may use the steps that the check had left when the series began, divided by this number.
+/// The measurement may use the steps that the check had left when the series was planned, divided by this number.
 const BUDGET_DIVISOR: u64 = 16;
 
 /// The number of steps that the measurement may use even with a small budget. They pay for a new start of
