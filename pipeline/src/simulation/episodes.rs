@@ -205,9 +205,7 @@ impl<'a> Episodes<'a> {
             None if limits.all == 0 && series.fault.is_some() => return,
             None => runner.run(self.task(series, meter), on_progress, &|used| {
                 let steps = limits.shrinking_after(used);
-                if steps > 0 {
-                    self.listener.stage(Stage::shrinking(&meter.gauge, steps));
-                }
+                self.listener.stage(Stage::shrinking(&meter.gauge, steps));
                 steps
             }),
         };

@@ -41,6 +41,8 @@ pub struct Stage {
     /// If the stage may [extend](Meter::is_extended) the check: when the check began, and an estimate of the
     /// steps that it will have used when all rows have their core points.
     extension: Option<(Instant, u64)>,
+    /// The activity that follows once `budget` is spent, if that is not the end of this one.
+    sequel: Option<&'static str>,
 }
 
 impl Stage {
@@ -90,6 +92,8 @@ impl Stage {
             earlier,
             limit: earlier + steps,
             extension: None,
+            // That runs the programs through the counterexample once more, in order to read their call stacks.
+            sequel: Some("finding the source lines of the counterexample"),
         }
     }
 
@@ -106,6 +110,7 @@ impl Stage {
             earlier: 0,
             limit: with_overdraft(meter.budget),
             extension: None,
+            sequel: None,
         }
     }
 }
@@ -114,6 +119,10 @@ impl fmt::Display for Stage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let activity = &self.activity;
         let used: u64 = self.used.iter().map(Gauge::steps).sum();
+        if let Some(sequel) = self.sequel.filter(|_| used >= self.limit) {
+            let steps = with_separators(used - self.limit);
+            return write!(f, "{sequel} ({steps} steps so far)");
+        }
         match self.budget.steps() {
             Some(all) if used - self.earlier <= all => write!(
                 f,
@@ -174,6 +183,10 @@ mod tests {
         assert_eq!(
             text_after(100, &Stage::shrinking(&meter.gauge, 300)),
             "shortening the counterexample (200 of 300 steps left)"
+        );
+        assert_eq!(
+            text_after(400, &Stage::shrinking(&meter.gauge, 300)),
+            "finding the source lines of the counterexample (100 steps so far)"
         );
     }
 
