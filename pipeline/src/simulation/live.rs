@@ -169,7 +169,8 @@ impl<'a> Runner<'a> {
         on_progress: &mut OnProgress<'_>,
         shrinking_steps: &dyn Fn(u64) -> u64,
     ) -> Finished {
-        let (series, mut profile) = (task.series, task.profile);
+        let series = task.series;
+        let mut profile = task.profile;
         let before = work::spent();
         let _allowance = Allowance::part(task.limits.all);
         let shrinking_steps = &|| shrinking_steps(work::spent() - before);

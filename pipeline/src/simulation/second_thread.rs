@@ -151,7 +151,8 @@ impl SecondThread {
         let shared = Arc::<Shared>::default();
         let (sender, messages) = mpsc::channel();
         let inputs = (runner.scenario.clone(), case.clone(), options.clone());
-        let (own, gauge) = (Arc::clone(&shared), gauge.clone());
+        let own = Arc::clone(&shared);
+        let gauge = gauge.clone();
         let handle = options.threads.spawn(move || {
             let (scenario, case, options) = &inputs;
             serve(scenario, case, options, &own, &sender, &gauge);

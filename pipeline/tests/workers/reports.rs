@@ -80,7 +80,8 @@ fn an_endless_retry_shows_its_run() {
 fn page_of(check: impl Fn() -> Check, table: &str, has_passed: bool) -> String {
     let directory = tempfile::tempdir().unwrap();
     let html = HtmlReport::new(Some(directory.path().join("report.html")));
-    let (plain, with_html) = (check().run(), check().with_html(&html).run());
+    let plain = check().run();
+    let with_html = check().with_html(&html).run();
     if has_passed {
         plain.assert_passes(table);
     } else {

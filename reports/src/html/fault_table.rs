@@ -43,9 +43,9 @@ impl<'a> Table<'a> {
             let property = row.violated.as_ref();
             property.is_some_and(|property| property.to_string() == finding.property)
         });
-        let is_same = |own: &RowRun| {
+        let is_same = |row_run: &RowRun| {
             let mut stories = run.story.iter();
-            own.detail == finding.detail && stories.all(|story| *story == own.story)
+            row_run.detail == finding.detail && stories.all(|story| *story == row_run.story)
         };
         let only = |rows: Vec<&'a FaultRow>| rows.first().copied().filter(|_| rows.len() == 1);
         let same = rows
@@ -58,7 +58,7 @@ impl<'a> Table<'a> {
     fn target(&self, row: &'a FaultRow) -> Option<Target<'a>> {
         if self
             .row_of_counterexample()
-            .is_some_and(|own| own.fault == row.fault)
+            .is_some_and(|shown| shown.fault == row.fault)
         {
             return Some(Target::Counterexample);
         }

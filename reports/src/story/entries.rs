@@ -344,7 +344,8 @@ impl Page<'_> {
                         .changes
                         .iter()
                         .filter_map(|ColumnChange { column, new, .. }| {
-                            let (column, value) = (column.clone(), new.clone()?);
+                            let column = column.clone();
+                            let value = new.clone()?;
                             Some(Cell { column, value })
                         });
                 let key = &self.story.rows[write.row].key;
@@ -407,7 +408,8 @@ impl Page<'_> {
     }
 
     fn fault(&self, entry: &Entry, fault: Fault) -> String {
-        let (length, connection) = (self.length(entry), connection(entry));
+        let length = self.length(entry);
+        let connection = connection(entry);
         match fault {
             Fault::Crash => "crashes".to_owned(),
             Fault::Pause => format!("pauses {length}"),
@@ -436,7 +438,7 @@ impl Page<'_> {
 }
 
 fn connection(entry: &Entry) -> String {
-    (entry.connection).map_or_else(
+    entry.connection.map_or_else(
         || "a connection".to_owned(),
         |it| format!("connection {it}"),
     )

@@ -220,7 +220,8 @@ impl Page<'_> {
 
     /// Says who ran a statement and when, as in `by worker-1 at 5 s, worker.py:16`.
     fn by(&self, act: &Act) -> String {
-        let (when, statement) = (self.when(act.at), self.mention(&act.statement));
+        let when = self.when(act.at);
+        let statement = self.mention(&act.statement);
         format!("by {} at {when}, in {statement}", act.worker)
     }
 
@@ -244,7 +245,8 @@ impl Page<'_> {
         let Some(takeover) = &self.story.takeover else {
             return;
         };
-        let (claim, taker) = (&takeover.claim, &takeover.taker);
+        let claim = &takeover.claim;
+        let taker = &takeover.taker;
         let text = format!(
             "{} found {} at {}, in {}, only because the clock had advanced. That statement does not find the \
              row with the clock at {}, when {} wrote the row in {}.",

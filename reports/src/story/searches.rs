@@ -72,7 +72,8 @@ impl Page<'_> {
     }
 
     fn period(&mut self, period: &Period) {
-        let (first, last) = (&period.first, &period.last);
+        let first = &period.first;
+        let last = &period.last;
         let [from, to] = [first, last].map(|execution| self.when(execution.at));
         let times = with_separators(period.count as u64);
         let when = match period.count {
@@ -85,7 +86,8 @@ impl Page<'_> {
         } else {
             "result"
         };
-        let (workers, reply) = (period.workers.join(" and "), self.words.reply(&last.reply));
+        let workers = period.workers.join(" and ");
+        let reply = self.words.reply(&last.reply);
         self.indented(4, &format!("ran {when}, in {workers}; {result}: {reply}"));
         let [early, late] = [first, last].map(|execution| self.findings(execution));
         for (at, finding) in late.iter().enumerate() {
@@ -117,7 +119,8 @@ impl Page<'_> {
                     .source
                     .iter()
                     .map(|source| format!(" at {}", place(source)));
-                let (line, sql) = (String::from_iter(line), self.words.sql(&inner.sql));
+                let line = String::from_iter(line);
+                let sql = self.words.sql(&inner.sql);
                 lines.push(format!("in the function {}{line}: {sql}", inner.function));
                 function = Some(inner);
             }

@@ -196,7 +196,9 @@ impl Words {
             |word: &str, names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name));
         let mut out = String::new();
         // The depth of the outermost `WHERE` clause that is open.
-        let (mut at, mut depth, mut condition) = (0, 0, None);
+        let mut at = 0;
+        let mut depth = 0;
+        let mut condition = None;
         while let Some(word) = words.get(at) {
             out.push_str(word);
             at += 1;

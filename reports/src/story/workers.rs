@@ -36,10 +36,8 @@ impl Page<'_> {
                 .take(self.limits.details)
                 .rev()
             {
-                let (when, reply) = (
-                    self.when(activity.last.at),
-                    self.words.reply(&activity.reply),
-                );
+                let when = self.when(activity.last.at);
+                let reply = self.words.reply(&activity.reply);
                 let statement = self.mention(&activity.last.statement);
                 self.indented(
                     4,
@@ -84,11 +82,13 @@ impl Page<'_> {
             None => facts.push(format!("has run LISTEN on {channels}")),
         }
         for (held, act) in &connection.holds {
-            let (when, statement) = (self.when(act.at), self.mention(&act.statement));
+            let when = self.when(act.at);
+            let statement = self.mention(&act.statement);
             facts.push(format!("has had {held} since {when}, from {statement}"));
         }
         if let Some((wait, act)) = &connection.wait {
-            let (when, statement) = (self.when(act.at), self.mention(&act.statement));
+            let when = self.when(act.at);
+            let statement = self.mention(&act.statement);
             facts.push(format!(
                 "has waited since {when} in {statement} for {}",
                 self.lock(wait, worker)
@@ -104,10 +104,13 @@ impl Page<'_> {
         let searches = story.searches.iter().take(self.limits.searches);
         let listed = Vec::from_iter(searches.map(|search| search.last.statement.id));
         let is_repeated = |count: usize, micros: i64| count > 1 && micros >= story.end.micros / 2;
-        let (mut above, mut others) = (Vec::new(), Vec::new());
+        let mut above = Vec::new();
+        let mut others = Vec::new();
         for activity in &worker.recent {
-            let (act, reply) = (&activity.last, self.words.reply(&activity.reply));
-            let (when, statement) = (self.when(act.at), self.mention(&act.statement));
+            let act = &activity.last;
+            let reply = self.words.reply(&activity.reply);
+            let when = self.when(act.at);
+            let statement = self.mention(&act.statement);
             let waits = |it: &ConnectionState| it.wait.as_ref().is_some_and(|(_, it)| it == act);
             if worker.connections.iter().any(waits) {
                 continue;

@@ -47,7 +47,7 @@ impl Line {
 
     /// Returns the index of the version of `row` that is the latest after this line, if one begins here.
     pub(super) fn version_of(&self, row: usize) -> Option<usize> {
-        let found = self.versions.iter().rfind(|(own, _)| *own == row);
+        let found = self.versions.iter().rfind(|(index, _)| *index == row);
         found.map(|(_, version)| *version)
     }
 }

@@ -184,7 +184,8 @@ impl<'a> Lanes<'a> {
 
     /// Renders the part of a line that lies in the lane of a process.
     fn cell(&self, at: usize, lane: usize) -> Markup {
-        let (line, name) = (&self.lines[at], self.processes[lane]);
+        let line = &self.lines[at];
+        let name = self.processes[lane];
         let entries = &self.story.entries;
         let bands = line
             .bands
@@ -303,7 +304,8 @@ mod tests {
     fn a_write_has_a_segment_and_details_and_an_outage_covers_all_workers() {
         let [old, new] = ["'ready'", "'<running>'"].map(|text| Datum::Literal(text.to_owned()));
         let cells = |value: &Datum| {
-            let (column, value) = ("state".to_owned(), value.clone());
+            let column = "state".to_owned();
+            let value = value.clone();
             Some(vec![Cell { column, value }])
         };
         let row = JobRow {

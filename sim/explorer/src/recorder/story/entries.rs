@@ -74,7 +74,9 @@ impl<'a> Narrator<'a> {
             at,
             until: Some(at),
             worker: step.process().to_owned(),
-            connection: (step.connection).map(|_| connection_name(&step.event.actor).connection),
+            connection: step
+                .connection
+                .map(|_| connection_name(&step.event.actor).connection),
             adds_job: None,
             statement: None,
             what,
@@ -388,10 +390,15 @@ impl<'a> Narrator<'a> {
             .faults
             .iter()
             .filter(|fault| fault.at.step < log.steps.len());
-        let mut faults = Vec::from_iter(lasting.map(|fault| Entry {
-            at: shifted(fault.at),
-            until: (fault.until.map(shifted)).filter(|until| until.step <= log.steps.len()),
-            ..fault.clone()
+        let mut faults = Vec::from_iter(lasting.map(|fault| {
+            Entry {
+                at: shifted(fault.at),
+                until: fault
+                    .until
+                    .map(shifted)
+                    .filter(|until| until.step <= log.steps.len()),
+                ..fault.clone()
+            }
         }));
         let is_during = |step: usize, kinds: &[Fault]| {
             log.faults.iter().any(|fault| {

@@ -143,7 +143,9 @@ impl Step {
         let connections = 0..global.state.connections.len();
         step.connection = effects.session.map(usize::from);
         for (session, event) in join_updates(&global.traces) {
-            let connection = (connections.clone()).find(|at| global.server_id(*at) == session);
+            let connection = connections
+                .clone()
+                .find(|at| global.server_id(*at) == session);
             step.traces.extend(connection.map(|at| (at, event)));
         }
         let results = effects.response.iter().flat_map(|it| it.replies());

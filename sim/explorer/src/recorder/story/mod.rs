@@ -147,8 +147,10 @@ impl ActiveExploration {
         let events = &violation.schedule.events;
         let is_report = |at: &usize| events[*at].action().is_some_and(ClientAction::is_effect);
         let counted = Vec::from_iter(violation.relevant_events.iter().copied().filter(is_report));
-        let is_unexplained =
-            (violation.trace.as_ref()).is_some_and(|it| it.cause.pattern.is_none());
+        let is_unexplained = violation
+            .trace
+            .as_ref()
+            .is_some_and(|it| it.cause.pattern.is_none());
         if violation.story.is_some() || !is_unexplained || fate(events, &counted) != Fate::Repeated
         {
             return;
@@ -277,7 +279,8 @@ pub(super) fn cause(violation: &Violation) -> Option<Cause> {
 /// Returns the takeover of a story as a fact, from which the advice on leases is derived.
 fn expiry(story: &JobStory, events: &[Event]) -> Option<Fact> {
     let takeover = story.takeover.as_ref()?;
-    let (claim, taken) = (takeover.claim.at.step, takeover.taker.at.step);
+    let claim = takeover.claim.at.step;
+    let taken = takeover.taker.at.step;
     let mut between = events.get(claim..taken)?.iter();
     let advance = between.rposition(|event| matches!(event.choice, Choice::Advance(1..)))?;
     let row = &story.rows[takeover.row];
@@ -286,7 +289,10 @@ fn expiry(story: &JobStory, events: &[Event]) -> Option<Fact> {
         Datum::Micros(_) => None,
     });
     let is_inserted = row.initial.is_none()
-        && (row.versions.get(1)).is_none_or(|second| second.since.step >= taken);
+        && row
+            .versions
+            .get(1)
+            .is_none_or(|second| second.since.step >= taken);
     Some(Fact::Expired {
         claim: Change {
             step: claim,

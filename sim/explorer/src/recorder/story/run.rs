@@ -561,7 +561,8 @@ impl Projection {
 
     /// Returns how well a stored row fits a row of the result, or `None` if it is not known to be its source.
     fn likeness(&self, values: &[Value], image: &[Value]) -> Option<usize> {
-        let (mut keys, mut others) = (0, 0);
+        let mut keys = 0;
+        let mut others = 0;
         let mut has_last_key = false;
         for (at, ((positions, is_named), stored)) in self.columns.iter().zip(image).enumerate() {
             let is_equal = positions.iter().any(|it| values.get(*it) == Some(stored));

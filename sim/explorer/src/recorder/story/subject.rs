@@ -201,8 +201,9 @@ impl<'a> Narrator<'a> {
         let best = used.iter().map(likeness).max()?;
         let fitting = Vec::from_iter(used.iter().filter(|chain| likeness(chain) == best));
         let owner = self.owners.get(fitting[0]);
-        let is_one_job =
-            (fitting[1..].iter()).all(|it| owner.is_some() && self.owners.get(it) == owner);
+        let is_one_job = fitting[1..]
+            .iter()
+            .all(|it| owner.is_some() && self.owners.get(it) == owner);
         (is_one_job && (best.0 || !is_alone)).then_some(*fitting[0])
     }
 
@@ -291,7 +292,9 @@ impl<'a> Narrator<'a> {
             .flat_map(|call| &call.receipts)
             .map(|it| it.chain);
         let used = Vec::from_iter(own.flat_map(|call| run.used(call)));
-        let found = (received.clone().find(is_named))
+        let found = received
+            .clone()
+            .find(is_named)
             .or_else(|| used.iter().copied().find(is_named).filter(|_| since == 0))
             .or_else(|| received.clone().find(is_job))
             .or_else(|| used.iter().copied().find(is_job));

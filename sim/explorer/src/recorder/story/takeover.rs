@@ -63,10 +63,8 @@ impl<'a> Narrator<'a> {
     /// had then neither finished the job nor tried to, and had not failed.
     fn is_held(&self, claim: &Write<'_>, next: &Write<'_>, entries: &[Entry]) -> bool {
         let run = self.run;
-        let (holder, taker) = (
-            run.calls[claim.call].worker(),
-            run.calls[next.call].worker(),
-        );
+        let holder = run.calls[claim.call].worker();
+        let taker = run.calls[next.call].worker();
         if [holder, taker].contains(&ENQUEUE)
             || self.moment(next.step).micros <= self.moment(claim.step).micros
         {

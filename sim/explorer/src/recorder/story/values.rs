@@ -193,7 +193,9 @@ impl Narrator<'_> {
         match telling.unwrap_or(last) {
             result if !result.columns.is_empty() => Reply::Rows {
                 count: result.rows.len(),
-                first: (result.rows.first())
+                first: result
+                    .rows
+                    .first()
                     .map_or_else(Vec::new, |it| self.result_cells(result, it)),
             },
             result if is_write(result) => Reply::Affected(result.affected),

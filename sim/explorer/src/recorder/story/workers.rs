@@ -178,7 +178,8 @@ impl<'a> Narrator<'a> {
         let own = parts.filter(|(_, (name, _))| name == worker);
         // A secret of several lines, such as a private key, is recognizable only as a whole.
         let own = Vec::from_iter(own.map(|(at, (_, text))| (at, mask(text))));
-        let lines = (own.iter())
+        let lines = own
+            .iter()
             .flat_map(|(at, text)| text.lines().map(move |line| (*at, line.trim_end())));
         // A worker that logs each poll would otherwise push its last error out of the list.
         let mut seen = BTreeSet::new();

@@ -99,7 +99,8 @@ impl<S: Storage> Executor<'_, S> {
         let mut expr = expr.clone();
         let mut columns = Vec::new();
         let mut is_in_row = true;
-        let (mut is_joined, mut is_correlated) = (false, false);
+        let mut is_joined = false;
+        let mut is_correlated = false;
         walk::expr(&mut expr, 0, &mut |e, depth| {
             let is_own = |level: &u32, entry: &u32| *level == depth && *entry as usize == own_entry;
             is_joined |= depth > 0 || matches!(e, Expr::Quantified { .. });

@@ -66,7 +66,8 @@ fn bisect<E>(
     longest: i64,
     mut probe: impl FnMut(i64) -> Result<Probe, E>,
 ) -> Result<Option<i64>, E> {
-    let (mut harmless, mut harmful) = (SECOND, longest);
+    let mut harmless = SECOND;
+    let mut harmful = longest;
     let mut shortest = None;
     while 2 * harmful > 3 * harmless {
         let length = (millis(harmless) * millis(harmful)).isqrt() as i64 * (SECOND / 1_000);

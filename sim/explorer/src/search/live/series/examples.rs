@@ -6,11 +6,8 @@ use std::collections::BTreeMap;
 
 use rowlock_model::fault::{FaultKind, FaultRow};
 
-use super::saved::SavedEpisodes;
-use super::state::{Halt, Series, SeriesRun};
+use super::saved_episodes::SavedEpisodes;
 use crate::search::live::history::{History, Record};
-use crate::search::live::judge::Judgment;
-use crate::search::live::runner::Runner;
 use crate::search::live::time::FINAL_SETTLING;
 
 /// A result in the table that is not a violation.
@@ -34,12 +31,13 @@ pub(crate) struct Illustration {
 impl Illustration {
     /// Returns what the last episode of `history` shows, given that it has passed. Returns `None` if it has no
     /// numbered job, or if Rowlock has stopped some workers in order to test another one alone.
-    fn of(history: &History, has_contract: bool) -> Option<Illustration> {
+    pub(super) fn of(history: &History, has_contract: bool) -> Option<Illustration> {
         let summary = history.summary();
         if summary.jobs == 0 || summary.has_stopped_workers() {
             return None;
         }
-        let (plan, earlier_jobs) = (summary.plan(), summary.episode.earlier_jobs);
+        let plan = summary.plan();
+        let earlier_jobs = summary.episode.earlier_jobs;
         let mut entries = history.last_episodes(1).iter();
         let repeated = entries.find_map(|entry| match entry.record {
             Record::Repeated(job) => Some((job, entry.steps.checked_sub(1)?)),
@@ -84,15 +82,8 @@ impl Illustration {
 /// The episodes of a run that has passed, and whose last episode shows the result of a row of the table.
 #[derive(Clone, Debug)]
 pub struct Example {
-    illustration: Illustration,
-    episodes: SavedEpisodes,
-}
-
-impl Example {
-    /// Returns the series whose seed and number the programs need in order to repeat their behavior.
-    pub fn series(&self) -> Series {
-        self.episodes.series()
-    }
+    pub(super) illustration: Illustration,
+    pub(super) episodes: SavedEpisodes,
 }
 
 /// The clearest example of each result so far. Of equally clear ones, the first is kept, whose run is shorter.
@@ -100,7 +91,11 @@ impl Example {
 pub(super) struct Examples(BTreeMap<RowResult, Example>);
 
 impl Examples {
-    fn offer(&mut self, illustration: Illustration, episodes: impl FnOnce() -> SavedEpisodes) {
+    pub(super) fn offer(
+        &mut self,
+        illustration: Illustration,
+        episodes: impl FnOnce() -> SavedEpisodes,
+    ) {
         let kept = self.0.get(&illustration.result);
         if kept.is_none_or(|kept| kept.illustration.clarity < illustration.clarity) {
             let example = Example {
@@ -125,34 +120,5 @@ impl Examples {
         };
         let has_passed = row.violated.is_none() && !row.is_unknown();
         self.0.get(&result).filter(|_| has_passed)
-    }
-}
-
-impl<R: Runner> SeriesRun<'_, R> {
-    fn illustration(&self) -> Option<Illustration> {
-        Illustration::of(self.judge.history(), self.judge.roster().has_contract)
-    }
-
-    /// Offers the current run, whose latest episode has passed, as an example.
-    pub(super) fn offer_example(&self) {
-        if let Some(illustration) = self.illustration() {
-            let episodes = || SavedEpisodes::of_run(self.judge.summary(), self.series);
-            let mut examples = self.profile.examples.borrow_mut();
-            examples.offer(illustration, episodes);
-        }
-    }
-
-    /// Runs the episodes of `example`, and leaves that run as the current one. Returns `None` if the programs
-    /// behave differently this time, so that the run no longer shows the same result.
-    ///
-    /// # Errors
-    /// Returns any error of the runner.
-    pub(crate) fn repeat_example(
-        &mut self,
-        example: &Example,
-    ) -> Result<Option<Illustration>, Halt> {
-        let has_passed = matches!(self.rerun_saved(&example.episodes)?, Judgment::Passed);
-        let shown = has_passed.then(|| self.illustration()).flatten();
-        Ok(shown.filter(|shown| shown.result == example.illustration.result))
     }
 }

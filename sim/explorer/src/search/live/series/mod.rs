@@ -14,6 +14,7 @@ mod examples;
 mod profile;
 mod runs;
 mod saved;
+mod saved_episodes;
 mod sequence;
 mod shrink;
 mod solos;
@@ -21,6 +22,6 @@ mod state;
 
 pub use self::examples::Example;
 pub use self::profile::{Remainder, WorkerProfile};
-pub use self::saved::SavedEpisodes;
+pub use self::saved_episodes::SavedEpisodes;
 pub use self::state::{Extent, Series};
 pub(crate) use self::state::{Gaps, Halt, SeriesRun};

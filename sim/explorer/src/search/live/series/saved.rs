@@ -8,8 +8,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
-
+use super::examples::{Example, Illustration};
+use super::saved_episodes::SavedEpisodes;
 use super::state::{Extent, Failure, Halt, Series, SeriesRun};
 use crate::error::ExploreError;
 use crate::search::live::history::Summary;
@@ -17,21 +17,6 @@ use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::plan::{Fault, Plan};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::FINAL_SETTLING;
-
-/// The episodes that lead from the setup to a violation, or to the end of an [example](super::Example). Its text is one line of JSON.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub struct SavedEpisodes {
-    seed: u64,
-    series: u32,
-    /// The number of the episode in which the violation was first found.
-    found_in: u64,
-    /// The number of the run, which determines the clock and the random numbers of the programs.
-    run: u32,
-    /// Whether a fault is known to be necessary for the violation.
-    needs_fault: bool,
-    plans: Vec<Plan>,
-}
 
 impl SavedEpisodes {
     pub(crate) fn of(failure: &Failure, series: Series, found_in: u64) -> SavedEpisodes {
@@ -169,6 +154,42 @@ impl<R: Runner> SeriesRun<'_, R> {
         let have_exited = self.runner.have_all_exited();
         self.runner.forget();
         Ok(have_exited)
+    }
+}
+
+impl Example {
+    /// Returns the series whose seed and number the programs need in order to repeat their behavior.
+    pub fn series(&self) -> Series {
+        self.episodes.series()
+    }
+}
+
+impl<R: Runner> SeriesRun<'_, R> {
+    fn illustration(&self) -> Option<Illustration> {
+        Illustration::of(self.judge.history(), self.judge.roster().has_contract)
+    }
+
+    /// Offers the current run, whose latest episode has passed, as an example.
+    pub(super) fn offer_example(&self) {
+        if let Some(illustration) = self.illustration() {
+            let episodes = || SavedEpisodes::of_run(self.judge.summary(), self.series);
+            let mut examples = self.profile.examples.borrow_mut();
+            examples.offer(illustration, episodes);
+        }
+    }
+
+    /// Runs the episodes of `example`, and leaves that run as the current one. Returns `None` if the programs
+    /// behave differently this time, so that the run no longer shows the same result.
+    ///
+    /// # Errors
+    /// Returns any error of the runner.
+    pub(crate) fn repeat_example(
+        &mut self,
+        example: &Example,
+    ) -> Result<Option<Illustration>, Halt> {
+        let has_passed = matches!(self.rerun_saved(&example.episodes)?, Judgment::Passed);
+        let shown = has_passed.then(|| self.illustration()).flatten();
+        Ok(shown.filter(|shown| shown.result == example.illustration.result))
     }
 }
 
