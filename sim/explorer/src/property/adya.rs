@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use rowlock_engine::interrupt;
 use rowlock_model::Guarantee;
 
+use super::components::cyclic_components;
 use crate::state::history::{HistoryState, Scan, TransactionStatus, Version};
 
 /// The kind of a dependency between two transactions.
@@ -287,6 +288,26 @@ fn add_edge(
     }
 }
 
+/// Returns those `edges` between `count` transactions that belong to a cycle of `allowed` edges, in their order.
+fn edges_on_cycles(edges: &[Edge], count: usize, allowed: &dyn Fn(&Edge) -> bool) -> Vec<Edge> {
+    let edges = edges.iter().filter(|edge| allowed(edge));
+    let mut targets = vec![Vec::new(); count];
+    for edge in edges.clone() {
+        targets[edge.from].push(edge.to);
+    }
+    let components = cyclic_components(count, |at| targets[at].iter().copied());
+    let mut component_of = vec![None; count];
+    for (number, members) in components.iter().enumerate() {
+        for member in members {
+            component_of[*member as usize] = Some(number);
+        }
+    }
+    let is_inside = |edge: &&Edge| {
+        component_of[edge.from].is_some_and(|number| component_of[edge.to] == Some(number))
+    };
+    edges.filter(is_inside).copied().collect()
+}
+
 /// Returns the shortest cycle that has one edge matching `first` and whose other edges match
 /// `rest`.
 fn shortest_cycle(
@@ -296,7 +317,8 @@ fn shortest_cycle(
     rest: &dyn Fn(&Edge) -> bool,
 ) -> Option<Vec<Edge>> {
     let mut best: Option<Vec<Edge>> = None;
-    // A run of the live mode has thousands of transactions.
+    // A run of workers has thousands of polls, each with edges to many writes, and nearly none of them is on a cycle.
+    let edges = edges_on_cycles(edges, count, &|edge| first(edge) || rest(edge));
     let mut outgoing = vec![Vec::new(); count];
     for edge in edges.iter().filter(|edge| rest(edge)) {
         outgoing[edge.from].push(edge);
@@ -352,16 +374,32 @@ mod tests {
         }
     }
 
-    #[test]
-    fn the_search_for_a_cycle_stops_at_the_time_limit() {
-        const COUNT: usize = 2_000;
-        let ring = Vec::from_iter((0..COUNT).map(|from| Edge {
+    fn edge(from: usize, to: usize) -> Edge {
+        Edge {
             from,
-            to: (from + 1) % COUNT,
+            to,
             kind: DependencyKind::Ww,
             chain: 0,
             events: (0, 0),
-        }));
+        }
+    }
+
+    #[test]
+    fn only_edges_on_a_cycle_are_searched() {
+        // The search checks the time limit only after many nodes, so it finishes if it skips the long chain.
+        const COUNT: usize = 2_000;
+        let mut edges = Vec::from_iter((1..COUNT).map(|to| edge(to - 1, to)));
+        edges.push(edge(COUNT - 1, COUNT - 2));
+        let _limit = interrupt::watch(Rc::new(Expired));
+        let cycle = shortest_cycle(&edges, COUNT, &|_| true, &|_| true).unwrap();
+        let ends = Vec::from_iter(cycle.iter().map(|edge| (edge.from, edge.to)));
+        assert_eq!(ends, [(COUNT - 2, COUNT - 1), (COUNT - 1, COUNT - 2)]);
+    }
+
+    #[test]
+    fn the_search_for_a_cycle_stops_at_the_time_limit() {
+        const COUNT: usize = 2_000;
+        let ring = Vec::from_iter((0..COUNT).map(|from| edge(from, (from + 1) % COUNT)));
         let search = || shortest_cycle(&ring, COUNT, &|edge| edge.from == 0, &|_| true);
         assert_eq!(search().map(|cycle| cycle.len()), Some(COUNT));
         let _limit = interrupt::watch(Rc::new(Expired));

@@ -3,6 +3,7 @@
 pub(crate) mod adya;
 mod anomalies;
 pub(crate) mod check;
+mod components;
 pub(crate) mod leaks;
 pub(crate) mod liveness;
 pub(crate) mod monitors;

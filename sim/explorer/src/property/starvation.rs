@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
+use super::components::cyclic_components;
 use super::liveness::{Edge, Node};
 use crate::state::choices::is_work;
 
@@ -70,7 +71,10 @@ pub(crate) fn find(states: &[Node], processes: usize) -> Vec<Starvation> {
             StarvationKind::Skipped,
         ] {
             let allows = |edge: &Edge| is_allowed(edge, victim, kind);
-            let components = strongly_connected_components(states, &allows);
+            let components = cyclic_components(states.len(), |at| {
+                let allowed = states[at].edges.iter().filter(|edge| allows(edge));
+                allowed.map(|edge| edge.to as usize)
+            });
             found.extend(components.into_iter().filter_map(|component| {
                 let summary = ComponentSummary::new(states, &component, processes, kind, &allows);
                 let is_running = summary.running & (1 << (victim % 128)) != 0;
@@ -235,74 +239,4 @@ fn trace_path(
     }
     path.reverse();
     path
-}
-
-/// Returns the strongly connected components that contain an edge, considering only allowed edges
-/// (Tarjan's algorithm, without recursion).
-fn strongly_connected_components(states: &[Node], allows: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
-    const NEW: u32 = u32::MAX;
-    let count = states.len();
-    let mut index = vec![NEW; count];
-    let mut low = vec![0u32; count];
-    let mut on_stack = vec![false; count];
-    let mut stack = Vec::new();
-    let mut components = Vec::new();
-    let mut next = 0u32;
-    for root in 0..count {
-        if index[root] != NEW {
-            continue;
-        }
-        let mut calls = vec![(root, 0usize)];
-        while let Some((at, edge)) = calls.last_mut() {
-            let at = *at;
-            if *edge == 0 {
-                index[at] = next;
-                low[at] = next;
-                next += 1;
-                stack.push(at);
-                on_stack[at] = true;
-            }
-            let edges = &states[at].edges;
-            let mut deeper = None;
-            while let Some(out) = edges.get(*edge) {
-                *edge += 1;
-                let to = out.to as usize;
-                if !allows(out) {
-                    continue;
-                }
-                if index[to] == NEW {
-                    deeper = Some(to);
-                    break;
-                }
-                if on_stack[to] {
-                    low[at] = low[at].min(index[to]);
-                }
-            }
-            if let Some(to) = deeper {
-                calls.push((to, 0));
-                continue;
-            }
-            *edge = edges.len().max(1);
-            calls.pop();
-            if let Some((before, _)) = calls.last() {
-                low[*before] = low[*before].min(low[at]);
-            }
-            if low[at] == index[at] {
-                let mut component = Vec::new();
-                while let Some(member) = stack.pop() {
-                    on_stack[member] = false;
-                    component.push(member as u32);
-                    if member == at {
-                        break;
-                    }
-                }
-                let itself = |edge: &Edge| edge.to as usize == at && allows(edge);
-                if component.len() > 1 || states[at].edges.iter().any(itself) {
-                    component.sort_unstable();
-                    components.push(component);
-                }
-            }
-        }
-    }
-    components
 }
