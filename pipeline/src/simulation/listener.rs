@@ -92,8 +92,8 @@ impl Stage {
             earlier,
             limit: earlier + steps,
             extension: None,
-            // That runs the programs through the counterexample once more, in order to read their call stacks.
-            sequel: Some("finding the source lines of the counterexample"),
+            // The explanation runs the programs through the counterexample once more, in order to read their call stacks.
+            sequel: Some("explaining the counterexample"),
         }
     }
 
@@ -186,7 +186,7 @@ mod tests {
         );
         assert_eq!(
             text_after(400, &Stage::shrinking(&meter.gauge, 300)),
-            "finding the source lines of the counterexample (100 steps so far)"
+            "explaining the counterexample (100 steps so far)"
         );
     }
 

@@ -90,7 +90,7 @@ impl Recorder {
             }
         }
         self.routines.add(step, events);
-        self.history.add(&join_updates(events), 0);
+        self.history.append(&join_updates(events), 0);
     }
 
     /// Records the step with index `number` as [local](Trace::local_steps) if it has used no user
@@ -171,5 +171,19 @@ impl Recorder {
         let mut found = found.unwrap_or_default();
         trace.cause = std::mem::take(&mut found.cause);
         (trace, found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recorder_keeps_no_earlier_versions_of_its_history() {
+        let mut recorder = Recorder::default();
+        for number in 0..3 {
+            recorder.add_events(&[(SessionId(0), TraceEvent::Committed(Some(number)))]);
+        }
+        assert_eq!(recorder.history.mark(), 0);
     }
 }

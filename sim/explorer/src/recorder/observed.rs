@@ -33,7 +33,7 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
             .find(|(_, label)| **label == *event.actor);
         let own = observed.accesses.iter().filter(|(at, _)| *at == step);
         let traced = own.filter_map(|(_, access)| Some((session?.0, trace_event(access))));
-        history.add(&Vec::from_iter(traced), 0);
+        history.append(&Vec::from_iter(traced), 0);
     }
     let alone = observed.alone.iter();
     let alone = alone.map(|(step, changes)| (*step, changes.iter().map(write).collect()));

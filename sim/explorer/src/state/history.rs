@@ -199,11 +199,18 @@ impl History {
     pub(crate) fn add(&mut self, traces: &[(SessionId, TraceEvent)], base: u8) -> bool {
         self.undo_stack.push(Rc::clone(&self.state));
         self.hashes.push(self.hash);
+        let ended = self.append(traces, base);
+        if !traces.is_empty() {
+            self.hash = self.state.digest();
+        }
+        ended
+    }
+
+    /// Like [`add`](Self::add), for a history that is neither undone nor hashed. Each step of `add` copies the
+    /// whole history, which takes gigabytes for a run of workers with ten thousand steps.
+    pub(crate) fn append(&mut self, traces: &[(SessionId, TraceEvent)], base: u8) -> bool {
         let state = Rc::make_mut(&mut self.state);
         state.events += 1;
-        if traces.is_empty() {
-            return false;
-        }
         let mut ended = false;
         let context = &mut TraceContext {
             initial: &mut self.initial,
@@ -214,7 +221,6 @@ impl History {
         for (session, trace) in traces {
             ended |= state.add(usize::from(session.0 - base), trace.clone(), context);
         }
-        self.hash = state.digest();
         ended
     }
 }
