@@ -137,6 +137,9 @@ impl SearchStage {
                 write!(f, ", with the plan `{}`", plan.name)
             }
             SearchStage::Plan(PlanChoice::Cached(_)) => f.write_str(", with a cached plan"),
+            SearchStage::Plan(plan) if plan.offers_victims() => {
+                f.write_str(", with other victims of a deadlock")
+            }
             SearchStage::Plan(_) => f.write_str(", with a delayed purge"),
             SearchStage::AfterRuns(1) => f.write_str(", after 1 run"),
             SearchStage::AfterRuns(count) => write!(f, ", after {count} runs"),

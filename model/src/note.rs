@@ -34,6 +34,8 @@ pub enum NoteKind {
     Assumption,
     /// How the verdict came about, or what to do about it.
     Hint,
+    /// Some statements can deadlock, although that has violated no property.
+    Deadlock,
 }
 
 /// The place of a [`Note`] in a report. Verbose reports and JSON have every note.

@@ -16,7 +16,8 @@ use crate::verdict::Violation;
 /// for a whole run. Each is explored in a separate search.
 ///
 /// The timing of InnoDB's purge of deleted records is treated in the same way, because, like a
-/// plan, it determines which records are locked.
+/// plan, it determines which records are locked. So is the victim of an InnoDB deadlock, which also
+/// depends on the size of the tables.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlanChoice {
@@ -26,6 +27,12 @@ pub enum PlanChoice {
     /// Like [`DelayedPurge`](Self::DelayedPurge), but the purge may also run while a session waits
     /// for a delete-marked record. A replay cannot force this.
     PurgeDuringWait,
+    /// InnoDB may abort another member of a deadlock than it does with the few rows of the check,
+    /// because a scan of a busier table takes more locks. If a deadlock has several possible victims,
+    /// it is broken in a [step of its own](crate::schedule::Choice::Deadlock). A replay cannot force this.
+    OtherVictim,
+    /// Like [`OtherVictim`](Self::OtherVictim), in a run whose deadlocks all have their usual victims.
+    SeparateDetection,
     /// A statement uses another query plan.
     Statement(StatementPlan),
     /// PostgreSQL has cached the statement with this text, and those of the PL/pgSQL functions that
@@ -50,16 +57,24 @@ pub struct StatementPlan {
 }
 
 impl PlanChoice {
+    /// The choices that apply to the whole server instead of one statement.
+    pub const SERVER_WIDE: [PlanChoice; 4] = [
+        PlanChoice::DelayedPurge,
+        PlanChoice::PurgeDuringWait,
+        PlanChoice::OtherVictim,
+        PlanChoice::SeparateDetection,
+    ];
+
     /// Returns the query plan, if this is one.
     pub fn statement_plan(&self) -> Option<&StatementPlan> {
         match self {
-            PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait | PlanChoice::Cached(_) => None,
             PlanChoice::Statement(plan) => Some(plan),
+            _ => None,
         }
     }
 
     /// Returns the text of the statement that this choice applies to, or `None` if it concerns
-    /// InnoDB's purge. Two choices for which this returns the same value are alternatives, and
+    /// the whole server. Two choices for which this returns the same value are alternatives, and
     /// cannot be used in the same run.
     pub fn sql(&self) -> Option<&str> {
         match self {
@@ -73,6 +88,8 @@ impl PlanChoice {
         match self {
             PlanChoice::DelayedPurge => "delayed purge",
             PlanChoice::PurgeDuringWait => "purge during a wait",
+            PlanChoice::OtherVictim => "other deadlock victim",
+            PlanChoice::SeparateDetection => "separate deadlock detection",
             PlanChoice::Statement(plan) => &plan.name,
             PlanChoice::Cached(_) => "cached plan",
         }
@@ -82,7 +99,9 @@ impl PlanChoice {
     pub fn is_forcible(&self) -> bool {
         match self {
             PlanChoice::DelayedPurge | PlanChoice::Cached(_) => true,
-            PlanChoice::PurgeDuringWait => false,
+            PlanChoice::PurgeDuringWait
+            | PlanChoice::OtherVictim
+            | PlanChoice::SeparateDetection => false,
             PlanChoice::Statement(plan) => plan.forcing.is_some(),
         }
     }
@@ -93,6 +112,15 @@ impl PlanChoice {
     /// counts.
     pub fn is_delayed_purge(&self) -> bool {
         matches!(self, PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait)
+    }
+
+    /// Returns whether this choice makes InnoDB offer each possible victim of a deadlock. A violation
+    /// that needs it always counts, because a table in production is rarely as idle as that of a check.
+    pub fn offers_victims(&self) -> bool {
+        matches!(
+            self,
+            PlanChoice::OtherVictim | PlanChoice::SeparateDetection
+        )
     }
 }
 

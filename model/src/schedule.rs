@@ -103,7 +103,8 @@ pub enum Choice {
     /// The pooler assigns a session's new transaction to the server connection with this zero-based
     /// index.
     Route(SessionId, u8),
-    /// A waiting session runs its deadlock check, finds a cycle and aborts its statement.
+    /// A waiting session runs its deadlock check, finds a cycle and aborts its statement. On MySQL and
+    /// MariaDB, this choice exists only with a plan that [offers victims](crate::plan::PlanChoice::offers_victims).
     Deadlock(SessionId),
     /// A server timeout (lock, statement or idle timeout) fires in a session.
     Expire(SessionId),

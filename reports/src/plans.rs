@@ -14,6 +14,16 @@ pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
             "{}: InnoDB does not remove deleted records immediately",
             plan.name()
         )],
+        PlanChoice::OtherVictim => vec![
+            "the victim of the deadlock needs a busier table: the server aborts the transaction"
+                .to_owned(),
+            "with the fewest locks and changes, and the other one's scan locks more rows there"
+                .to_owned(),
+        ],
+        PlanChoice::SeparateDetection => vec![format!(
+            "{}: a real server reports the deadlock without a visible wait",
+            plan.name()
+        )],
         PlanChoice::Cached(sql) => vec![
             format!(
                 "{}: once a connection has cached this statement, it locks tables in another order",

@@ -1,6 +1,8 @@
 //! Tests scenarios on simulated MySQL and MariaDB, including preemption between two record locks of
 //! one statement.
 
+use rowlock_model::plan::PlanChoice;
+use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
@@ -239,5 +241,52 @@ fn two_replaces_deadlock_only_if_the_table_has_a_delete_trigger() {
     for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
         violation(explore(flavor, &scenario("DELETE")));
         assert_eq!(explore(flavor, &scenario("UPDATE")).verdict, Verdict::Holds);
+    }
+}
+
+/// A poll and the deletion of a job lock two indexes in opposite orders. `POLL` stands for the poll.
+const POLL_AND_DELETE: &str = "
+setup = '''
+CREATE TABLE job (id INT PRIMARY KEY, lane INT NOT NULL, token INT NOT NULL, KEY by_lane (lane), UNIQUE KEY (token));
+INSERT INTO job VALUES (1, 1, 1);
+'''
+process = [
+    { name = 'poller', step = [{ name = 'poll', sql = 'POLL', on_error = 'continue' }] },
+    { name = 'finisher', step = [
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'lock', sql = 'SELECT * FROM job WHERE id = 1 FOR UPDATE' },
+        { name = 'delete', sql = 'DELETE FROM job WHERE id = 1', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+]
+
+[[at_end]]
+name = 'the job is deleted'
+sql = 'SELECT id FROM job'
+";
+
+/// On MySQL 9.7 and MariaDB 11.8, the poll is the victim if the table has one job. The `DELETE` is the
+/// victim once the poll has passed another job.
+#[test]
+fn a_scan_of_a_range_makes_a_heavier_transaction_a_possible_victim() {
+    let poll = "SELECT * FROM job FORCE INDEX (by_lane) WHERE lane = 1 FOR UPDATE";
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        let found = violation(explore(flavor, &POLL_AND_DELETE.replace("POLL", poll)));
+        assert_eq!(found.schedule.plans, [PlanChoice::OtherVictim]);
+        let mut events = found.schedule.events.iter();
+        let aborted = events.find(|event| matches!(event.choice, Choice::Deadlock(_)));
+        assert_eq!(aborted.map(|event| &*event.actor), Some("finisher"));
+    }
+}
+
+#[test]
+fn a_lookup_of_a_unique_key_stays_the_victim_and_the_pass_names_the_deadlock() {
+    let poll = "SELECT * FROM job WHERE token = 1 FOR UPDATE";
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        let found = explore(flavor, &POLL_AND_DELETE.replace("POLL", poll));
+        assert_eq!(found.verdict, Verdict::Holds);
+        let notes = Vec::from_iter(found.notes.iter().map(ToString::to_string));
+        let named = "a deadlock can occur between `delete` of `finisher` and `poll` of `poller`";
+        assert!(notes.iter().any(|note| note == named), "{notes:?}");
     }
 }

@@ -8,6 +8,8 @@ from functools import partial
 import pymysql
 import pytest
 
+from rowlock import report
+
 SCHEMA = "CREATE TABLE job (id int PRIMARY KEY, runs int); INSERT INTO job VALUES (1, 0), (2, 0)"
 RUNS_ONCE = ("a job runs once", "SELECT id FROM job WHERE runs > 1")
 
@@ -77,3 +79,32 @@ def test_a_pass_says_when_a_program_notices_a_terminated_session(rowlock):
     rowlock.faults("delay,kill")
     result = rowlock.allow_no_contention().never(*RUNS_ONCE).assert_holds()
     assert "only when it next used that connection" in " ".join(result.report.split())
+
+
+def poll_and_delete():
+    """Takes a job for 90 seconds through a secondary index, and deletes it by its ID."""
+    poll = "SELECT id FROM job FORCE INDEX (lane) WHERE lane = 1 AND taken <= %s LIMIT 1 FOR UPDATE"
+    with connect() as connection, connection.cursor() as cursor:
+        while True:
+            try:
+                now = int(time.time())
+                cursor.execute(poll, [now - 90])
+                if job := cursor.fetchone():
+                    cursor.execute("UPDATE job SET taken = %s WHERE id = %s", [now, job[0]])
+                    connection.commit()
+                    report(f"job {job[0]} handled")
+                    cursor.execute("SELECT id FROM job WHERE id = %s FOR UPDATE", job)
+                    cursor.execute("DELETE FROM job WHERE id = %s", job)
+                connection.commit()
+                time.sleep(0 if job else 1)
+            except pymysql.OperationalError:
+                connection.rollback()
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time")
+def test_the_victim_in_a_busier_table_repeats_a_job(rowlock):
+    rowlock.on("sim:mysql").process(poll_and_delete, count=2).faults("none")
+    rowlock.setup("CREATE TABLE job (id int PRIMARY KEY, lane int, taken int, KEY (lane))")
+    rowlock.enqueue("INSERT INTO job VALUES ({n}, 1, 0)").handled("job {n} handled")
+    assert "needs a busier table" in rowlock.assert_violated("only a fault repeats a job").report

@@ -3,6 +3,7 @@
 
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::leftover::LeftoverKind;
+use rowlock_model::note::{NoteKind, Placement};
 use rowlock_model::scope::{EQUAL_CLOCKS, counted};
 use rowlock_model::work::Budget;
 use rowlock_scenarios::Case;
@@ -15,6 +16,9 @@ use crate::{Exploration, IncompleteReason, Note, Setting, VacuousReason, Verdict
 /// The factor by which a note suggests raising a budget that has ended a search. How many steps the
 /// rest of a search needs is not known before it has finished.
 pub(crate) const SUGGESTED_GROWTH: u64 = 10;
+
+/// The number of deadlocks that the short report of a pass names.
+const DEADLOCKS_SHOWN_MAX: usize = 2;
 
 /// What the stages of one check have found.
 pub(super) struct Stages {
@@ -76,6 +80,12 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
     let seeds = established.as_ref().and_then(|earlier| earlier.scope.seeds);
     let mut searches = search.found().into_iter().chain(&established);
     let clocks = searches.find_map(|found| found.scope.omissions.get(EQUAL_CLOCKS).cloned());
+    let stages = [
+        established.as_ref(),
+        search.found(),
+        episodes.as_ref().and_then(Attempt::found),
+    ];
+    let deadlocks = deadlock_notes(stages.into_iter().flatten().flat_map(|found| &found.notes));
     let unfinished = by_fault.pending.first().filter(|_| is_out_of_budget);
     let unfinished = unfinished.map(|bounds| match &*bounds.faults() {
         [] => format!("the {budget} has ended the search without a fault"),
@@ -130,9 +140,28 @@ pub(super) fn conclude(case: &Case, stages: Stages) -> Attempt {
                 .push(note.setting_to(Setting::Budget, &larger.to_string(), ""));
         }
         found.add_violations(findings);
+        found.notes.retain(|note| note.kind != NoteKind::Deadlock);
+        if found.verdict.violation().is_none() {
+            found.notes.extend(deadlocks);
+        }
         notes.clone_from(&found.notes);
     }
     result
+}
+
+/// Returns each note on a deadlock among the `notes` of all stages once. Only one stage gives the verdict,
+/// but a pass must also name the deadlocks that the others have met.
+fn deadlock_notes<'a>(notes: impl Iterator<Item = &'a Note>) -> Vec<Note> {
+    let mut distinct = Vec::new();
+    for note in notes.filter(|note| note.kind == NoteKind::Deadlock) {
+        if !distinct.contains(note) {
+            distinct.push(note.clone());
+        }
+    }
+    for note in distinct.iter_mut().skip(DEADLOCKS_SHOWN_MAX) {
+        note.placement = Placement::Background;
+    }
+    distinct
 }
 
 /// Returns the result that decides the check, of that of its `search` and that of its `episodes`.
@@ -447,5 +476,19 @@ mod tests {
         let mut stages = sampled(searched(Verdict::Holds, Leftover::budget()), 1);
         stages.search = CaseOutcome::Unsupported(Diagnostic::file("test.toml", "MERGE")).into();
         assert_eq!(headline("", stages), "MERGE");
+    }
+
+    #[test]
+    fn a_pass_names_each_deadlock_once_and_shows_the_first_two() {
+        let deadlock = |text| Note::new(NoteKind::Deadlock, text);
+        let notes = [
+            deadlock("a"),
+            Note::hint("b"),
+            deadlock("a"),
+            deadlock("c"),
+            deadlock("d"),
+        ];
+        let expected = [deadlock("a"), deadlock("c"), deadlock("d").in_background()];
+        assert_eq!(deadlock_notes(notes.iter()), expected);
     }
 }

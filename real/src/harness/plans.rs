@@ -41,12 +41,10 @@ impl ForcedPlans {
     pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
         self.unforced.clear();
         self.unsent = self.announced;
-        // This timing of InnoDB's purge cannot be forced. Record that here, because it belongs to
-        // no statement, so `rewrite` would never see it.
-        let purge = PlanChoice::PurgeDuringWait;
-        if self.requested.contains(&purge) {
-            self.unforced.push(purge);
-        }
+        // These choices belong to no statement, so `rewrite` would never see them.
+        let is_unforced = |plan: &&PlanChoice| plan.sql().is_none() && !plan.is_forcible();
+        self.unforced
+            .extend(self.requested.iter().filter(is_unforced).cloned());
         self.pending_cleanup.clear();
         let plans = self.requested.iter().filter_map(PlanChoice::statement_plan);
         let forcings = plans.flat_map(|plan| &plan.forcing);

@@ -164,7 +164,10 @@ fn search<T>(
 }
 
 fn alternative_plans(harness: &mut dyn Harness) -> Vec<PlanChoice> {
-    harness
+    let mut plans = harness
         .plans()
-        .map_or(Vec::new(), |planner| planner.alternative_plans())
+        .map_or(Vec::new(), |planner| planner.alternative_plans());
+    // A replay has the same rows on every server, so the simulator must predict its victims.
+    plans.retain(|plan| !plan.offers_victims());
+    plans
 }

@@ -324,11 +324,11 @@ fn plan(
     if cached.name() == &*name {
         return Ok(cached);
     }
-    // The timing of the purge is written as the plan of an empty statement.
-    let mut purges = [PlanChoice::DelayedPurge, PlanChoice::PurgeDuringWait].into_iter();
-    let purge = purges.find(|purge| sql.is_empty() && purge.name() == &*name);
+    // A choice for the whole server is written as the plan of an empty statement.
+    let mut choices = PlanChoice::SERVER_WIDE.into_iter();
+    let server_wide = choices.find(|choice| sql.is_empty() && choice.name() == &*name);
     let name = name.to_string();
-    Ok(purge.unwrap_or(PlanChoice::Statement(StatementPlan { sql, name, forcing })))
+    Ok(server_wide.unwrap_or(PlanChoice::Statement(StatementPlan { sql, name, forcing })))
 }
 
 /// Parses the rest of a `force` header, and adds it to the last of `plans`.

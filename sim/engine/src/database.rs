@@ -20,6 +20,7 @@ use rowlock_model::{
 };
 
 use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use crate::deadlock::Deadlocks;
 use crate::difference::AppliedDifference;
 use crate::observation::Observation;
 use crate::protocol::Protocol;
@@ -132,6 +133,7 @@ pub enum ServerEvent {
     Route(SessionId, u8),
     /// The deadlock check of a blocked session runs and finds a cycle through that session. It
     /// does not wait for the clock, but is enabled only if it can precede the waiters' timeouts.
+    /// InnoDB offers it only with a plan that [offers victims](PlanChoice::offers_victims).
     Deadlock(SessionId),
     /// A server timer of this session expires at the current time. The timeouts of statements
     /// expire in the order of their deadlines.
@@ -503,6 +505,17 @@ pub trait Audit {
     /// Returns the known differences from the real server that apply to the statements executed so
     /// far. Not affected by undo.
     fn applied_differences(&self) -> Vec<AppliedDifference>;
+
+    /// Returns the deadlocks that have occurred so far. Not affected by undo.
+    fn deadlocks(&self) -> Deadlocks {
+        Deadlocks::default()
+    }
+
+    /// Returns whether a session that has a pending [`ServerEvent::Deadlock`] would be the victim only
+    /// if the tables had more rows than they have now.
+    fn needs_busier_table(&self, _victim: SessionId) -> bool {
+        false
+    }
 
     /// Returns the first statement after the setup that made each kind of observation. Not affected
     /// by undo.

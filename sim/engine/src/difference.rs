@@ -90,6 +90,11 @@ impl Differences {
         }
     }
 
+    /// Returns the text of the latest request of a process that has begun or resumed.
+    pub fn request(&self) -> Option<&Arc<str>> {
+        self.request.as_ref()
+    }
+
     /// Returns whether the running request belongs to a process.
     #[inline]
     pub fn is_recording(&self) -> bool {

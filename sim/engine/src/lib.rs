@@ -29,6 +29,7 @@ pub mod clock;
 pub mod contention;
 pub mod database;
 pub mod dataflow;
+pub mod deadlock;
 pub mod difference;
 pub mod discovery;
 pub mod hash;

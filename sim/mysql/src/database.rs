@@ -10,6 +10,7 @@ use rowlock_engine::database::{
     Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::dataflow::{ColumnId, ResultUse};
+use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::interrupt;
 use rowlock_engine::observation::Observation;
@@ -31,6 +32,7 @@ use rustc_hash::FxHashMap;
 
 use crate::flavor::Flavor;
 use crate::lock::ListedLock;
+use crate::lock::victims::{Candidacy, VictimPolicy};
 use crate::session::state::{Diagnostic, InfoMessage, PendingRequest, WaitReason};
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::session::timeouts::TimeLimit;
@@ -664,28 +666,33 @@ impl Database for MySql {
                 panic!("session {} is not connected through a pooler", session.0)
             }
             ServerEvent::Deadlock(session) => {
-                panic!(
-                    "deadlocks are resolved immediately, so session {} cannot be in one",
-                    session.0
-                )
+                self.store.abort_candidate(session);
+                self.resume(session, false)
             }
         }
     }
 
     fn pending(&self, out: &mut Vec<ServerEvent>) {
         let mut expired = Vec::new();
+        let mut has_deadlock = false;
         for session in self.store.sessions() {
             if self.pause_point(session).is_some() {
                 out.push(ServerEvent::Continue(session));
             } else if self.store.is_ready(session) {
                 out.push(ServerEvent::Resume(session));
+            } else if self.store.candidacy(session) != Candidacy::Spared {
+                out.push(ServerEvent::Deadlock(session));
+                has_deadlock = true;
             } else if self.store.is_deadline_passed(session) || self.is_idle_too_long(session) {
                 expired.push(session);
             } else if self.store.waits_for_purgeable(session) {
                 out.push(ServerEvent::Resume(session));
             }
         }
-        self.first_timeouts(&expired, out);
+        // The server breaks a deadlock at once, so no timeout can come first.
+        if !has_deadlock {
+            self.first_timeouts(&expired, out);
+        }
     }
 
     fn terminate(&mut self, session: SessionId) {
@@ -886,12 +893,14 @@ impl Plans for MySql {
     fn alternative_plans(&self) -> Vec<PlanChoice> {
         let mut plans = self.store.plans.alternatives();
         plans.extend(self.store.purge_timing.alternative());
+        plans.extend(self.store.victim_policy.alternative());
         plans
     }
 
     fn use_plans(&mut self, plans: &[PlanChoice]) {
         self.store.plans.reset(plans);
         self.store.purge_timing = PurgeTiming::from_plans(plans);
+        self.store.victim_policy = VictimPolicy::from_plans(plans);
     }
 }
 
@@ -940,6 +949,14 @@ impl Audit for MySql {
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {
         self.store.differences.applied()
+    }
+
+    fn deadlocks(&self) -> Deadlocks {
+        self.store.deadlocks.clone()
+    }
+
+    fn needs_busier_table(&self, victim: SessionId) -> bool {
+        self.store.candidacy(victim) == Candidacy::InBusierTable
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -117,8 +117,9 @@ pub(crate) static EXCHANGED_KEYS: KnownDifference = KnownDifference {
 
 pub(crate) static DEADLOCK_VICTIM: KnownDifference = KnownDifference {
     name: "Deadlock victims",
-    description: "A transaction's weight counts lock structures as if each index were one page. On \
-        larger tables the server may choose another victim.",
+    description: "A transaction's weight counts lock structures as if each index were one page. \
+        Another victim is tried only if the lighter transactions have scanned a range, but on larger \
+        tables, lookups of several keys can change the victim too.",
     condition: "it completes a deadlock on a table of more than 100 rows",
     note: "can deadlock on a large table, where a real server may roll back another transaction",
     can_cause_false_alarm: false,

@@ -39,7 +39,8 @@ impl Check<'_> {
             .plans
             .or(self.case.plans)
             .or_else(from_variable);
-        if !saved.file.schedule.plans.is_empty() && plans != Some(PlanMode::All) {
+        let mut needed = saved.file.schedule.plans.iter();
+        if needed.any(|plan| !plan.offers_victims()) && plans != Some(PlanMode::All) {
             return inapplicable(
                 "it needs another query plan, and this check does not require all plans",
             );

@@ -299,6 +299,16 @@ fn try_confirm(
             }
         }
     }
+    if violation
+        .schedule
+        .plans
+        .iter()
+        .any(PlanChoice::offers_victims)
+    {
+        let reason = "the violation depends on the victim of a deadlock, which the server chooses by \
+                      the number of locked rows; another victim in this small table refutes nothing";
+        return Err(Halt::Limit(reason.to_owned()));
+    }
     if !violation.schedule.plans.is_empty() {
         let reason = "the violation needs another query plan than the default one, and Rowlock \
                       did not force the server to use that plan";

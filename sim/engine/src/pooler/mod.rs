@@ -31,6 +31,7 @@ use crate::database::{
     Request, Response, ServerEvent, StatementId, Wait,
 };
 use crate::dataflow::{UsageOptions, UsageSummary};
+use crate::deadlock::Deadlocks;
 use crate::difference::AppliedDifference;
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::observation::Observation;
@@ -683,6 +684,10 @@ impl<D: Poolable> Audit for Pooler<D> {
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {
         self.db.applied_differences()
+    }
+
+    fn deadlocks(&self) -> Deadlocks {
+        self.db.deadlocks()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

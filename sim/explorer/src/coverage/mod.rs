@@ -6,6 +6,7 @@
 //! the same in every search mode.
 
 mod bounds;
+mod deadlocks;
 mod differences;
 mod notes;
 mod reductions;

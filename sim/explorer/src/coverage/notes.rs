@@ -74,9 +74,10 @@ impl ActiveExploration {
         )))
     }
 
-    /// Returns whether a note says that a deadlock can abort some process.
-    pub(crate) fn has_unhandled_deadlock(&self) -> bool {
-        self.coverage().iter().any(|c| c.deadlock_note().is_some())
+    /// Returns whether a note names the statements of a deadlock, or says that one can abort a process.
+    pub(crate) fn has_named_deadlock(&self) -> bool {
+        self.global.db.deadlocks().iter().next().is_some()
+            || self.coverage().iter().any(|c| c.deadlock_note().is_some())
     }
 
     /// Returns the notes that accompany `verdict`, one sentence each.
@@ -105,7 +106,12 @@ impl ActiveExploration {
                 return hints.chain(self.false_alarm_notes()).collect();
             }
             Verdict::Incomplete(_) if verdict.is_clean_sample() => {
-                return [self.checks.evidence_notes.clone(), self.reduction_notes()].concat();
+                let evidence = self.checks.evidence_notes.clone();
+                return [evidence, self.deadlock_notes(), self.reduction_notes()].concat();
+            }
+            // A check of programs can still pass in its episodes.
+            Verdict::Incomplete(_) if self.global.config.has_programs => {
+                return [self.deadlock_notes(), self.reduction_notes()].concat();
             }
             Verdict::Incomplete(_) => return self.reduction_notes(),
             _ => return Vec::new(),
@@ -146,6 +152,7 @@ impl ActiveExploration {
         if let Verdict::Vacuous(VacuousReason::NotExercised(reason)) = verdict {
             notes.retain(|note| note.to_string() != *reason);
         }
+        notes.extend(self.deadlock_notes());
         if self.global.findings.has_timed_out_cycle {
             notes.push(Note::coverage(
                 "sessions can wait for each other in a cycle until a timeout ends it, which does not \

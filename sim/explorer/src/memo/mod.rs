@@ -23,6 +23,7 @@ use rowlock_engine::database::{
     ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
@@ -353,6 +354,10 @@ impl Audit for Memoized {
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {
         self.0.borrow().db.applied_differences()
+    }
+
+    fn deadlocks(&self) -> Deadlocks {
+        self.0.borrow().db.deadlocks()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -7,7 +7,7 @@
 //! The InnoDB simulator reports a delayed purge of deleted rows as if it were another plan. Unlike
 //! a plan, it can occur whatever the size of a table, so a violation that needs it determines the
 //! verdict, and is not just a warning. The same applies to a violation that needs PostgreSQL to
-//! have cached a statement.
+//! have cached a statement, or InnoDB to choose another victim of a deadlock.
 
 use std::ops::ControlFlow;
 
@@ -129,7 +129,7 @@ impl ActiveExploration {
                 return Ok(());
             }
             coverage.states += found.as_ref().map_or(0, |found| found.counts.states);
-            if plan.is_delayed_purge() {
+            if plan.is_delayed_purge() || plan.offers_victims() {
                 let Exploration {
                     mut verdict,
                     leftovers,
@@ -137,8 +137,13 @@ impl ActiveExploration {
                 } = found?;
                 match &mut verdict {
                     Verdict::Holds | Verdict::Vacuous(_) => {
-                        coverage.delayed_purge = true;
+                        coverage.delayed_purge |= plan.is_delayed_purge();
                         continue;
+                    }
+                    Verdict::Violated(violation) | Verdict::Review(violation)
+                        if plan.offers_victims() =>
+                    {
+                        violation.schedule.plans = vec![plan];
                     }
                     Verdict::Violated(violation) | Verdict::Review(violation) => {
                         violation.schedule.plans = vec![plan];

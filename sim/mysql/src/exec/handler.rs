@@ -327,6 +327,14 @@ impl Handler<'_> {
             }
             None => {}
         }
+        let is_lookup = |range| is_unique_equality(&plan.layout, plan.index, range);
+        if plan.lock.is_some()
+            && !scan.table.temporary
+            && !plan.ranges.iter().all(is_lookup)
+            && !self.store.trx(self.session).has_locked_range
+        {
+            self.store.trx_mut(self.session).has_locked_range = true;
+        }
         let mut scanning = ScanState::new(plan);
         if !scan.access.merge_indexes.is_empty() {
             scanning.merge = Some(Box::new(self.open_index_merge(scan)?));

@@ -5,6 +5,7 @@ use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
+use super::victims::Candidacy;
 use super::{LockKind, Mode, RecordLock, RowWait, TableMode, must_wait};
 use crate::flavor::Flavor;
 use crate::storage::key::Pos;
@@ -275,6 +276,7 @@ impl Store {
             granted: false,
             blocker: None,
             cycle_rank: 0,
+            candidacy: Candidacy::Spared,
         });
         Err(self.start_wait(session))
     }

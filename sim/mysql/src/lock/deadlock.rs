@@ -10,9 +10,10 @@ use rowlock_engine::database::transitive_blockers;
 use rowlock_model::schedule::SessionId;
 
 use super::acquire::is_blocked_by;
+use super::victims::{self, Candidacy, Member};
 use super::{LockError, LockKind, RecordLock, RowWait, must_wait};
 use crate::difference::{AUTO_INC_DEADLOCK, DEADLOCK_VICTIM, TIME_OF_DETECTION};
-use crate::flavor::{GrantOrder, TieBreak};
+use crate::flavor::GrantOrder;
 use crate::storage::object::name;
 use crate::storage::store::Store;
 
@@ -171,23 +172,79 @@ impl Store {
         Some(cycle)
     }
 
-    /// Picks the lightest transaction in the cycle. On a tie, prefers the start of the cycle, and
-    /// otherwise the first or last in the chain.
+    /// Picks the victim that the server aborts if the tables have their current rows.
     fn choose_victim(&self, cycle: &[SessionId]) -> SessionId {
-        let weights: Vec<usize> = cycle.iter().map(|s| self.weight(*s)).collect();
-        let least = weights.iter().min().copied().unwrap_or(0);
-        if weights[0] == least {
-            return cycle[0];
-        }
-        let mut lightest = (0..cycle.len()).filter(|i| weights[*i] == least);
-        let at = match self.flavor.tie_break() {
-            TieBreak::First => lightest.next(),
-            TieBreak::Last => lightest.next_back(),
-        };
-        cycle[at.unwrap_or(0)]
+        let weights = Vec::from_iter(cycle.iter().map(|member| self.weight(*member)));
+        cycle[victims::lightest(&weights, self.flavor.tie_break())]
     }
 
-    /// Rolls back and returns the victim of the cycle through `session`, if there is one.
+    /// Leaves a deadlock unbroken if it has several possible victims and the explorer is to choose
+    /// among them. Returns whether it does.
+    fn offer_victims(&mut self, cycle: &[SessionId]) -> bool {
+        let members = Vec::from_iter(cycle.iter().map(|member| Member {
+            weight: self.weight(*member),
+            has_locked_range: self.trx(*member).has_locked_range,
+            copies_table: self.trx(*member).copy_weight > 0,
+        }));
+        let candidacies = victims::candidacies(&members, self.flavor.tie_break());
+        if !candidacies.contains(&Candidacy::InBusierTable) || !self.victim_policy.leaves_choice() {
+            return false;
+        }
+        for (member, candidacy) in cycle.iter().zip(candidacies) {
+            self.world.footprint.write(name::row_wait(*member));
+            if let Some(wait) = &mut self.trx_mut(*member).wait {
+                wait.candidacy = candidacy;
+            }
+        }
+        true
+    }
+
+    /// Returns whether a transaction may be chosen as the victim of a deadlock that is still unbroken.
+    pub(crate) fn candidacy(&self, session: SessionId) -> Candidacy {
+        let offered = self.trx(session).wait.as_ref().map(|wait| wait.candidacy);
+        // The end of another member's session also breaks the cycle.
+        let is_current = |candidacy: &Candidacy| {
+            *candidacy != Candidacy::Spared && self.find_row_wait_cycle(session).is_some()
+        };
+        offered.filter(is_current).unwrap_or(Candidacy::Spared)
+    }
+
+    /// Rolls back the [candidate](Self::candidacy) that the explorer has chosen.
+    pub(crate) fn abort_candidate(&mut self, victim: SessionId) {
+        let cycle = self.tracked_chain(victim);
+        for member in &cycle {
+            self.record_row_wait_read(*member);
+        }
+        self.roll_back_victim(victim);
+        self.trx_mut(victim).is_deadlock_victim = true;
+        // The survivors may be part of another cycle.
+        self.new_blockers.extend(&cycle[1..]);
+    }
+
+    fn roll_back_victim(&mut self, victim: SessionId) {
+        self.record_deadlock(victim);
+        self.record_wakeup(victim);
+        self.withdraw_wait(victim);
+        self.rollback(victim);
+    }
+
+    /// Records the deadlock on locks of any kind that `victim` is part of, before it is broken.
+    pub(crate) fn record_deadlock(&mut self, victim: SessionId) {
+        self.trace_deadlock(victim);
+        let blockers = |waiter| [self.row_blockers(waiter), self.mdl_blockers(waiter)].concat();
+        let mut members = transitive_blockers(victim, blockers);
+        members.retain(|member| transitive_blockers(*member, blockers).contains(&victim));
+        // The member that has closed the cycle is still running, so it has no pending request.
+        let statements = Vec::from_iter(members.into_iter().filter_map(|member| {
+            let pending = self.session(member).pending.as_ref();
+            let text = pending.map(|pending| &pending.text);
+            text.or(self.differences.request()).cloned()
+        }));
+        self.deadlocks.record(statements);
+    }
+
+    /// Rolls back and returns the victim of the cycle through `session`, if there is one and its victim
+    /// is not left to the explorer.
     fn break_cycle(&mut self, session: SessionId) -> Option<SessionId> {
         if !self.globals().detects_deadlocks {
             return None;
@@ -199,11 +256,11 @@ impl Store {
         for member in &cycle {
             self.world.footprint.read(name::held_locks(*member));
         }
+        if self.offer_victims(&cycle) {
+            return None;
+        }
         let victim = self.choose_victim(&cycle);
-        self.trace_deadlock(victim);
-        self.record_wakeup(victim);
-        self.withdraw_wait(victim);
-        self.rollback(victim);
+        self.roll_back_victim(victim);
         Some(victim)
     }
 

@@ -555,7 +555,7 @@ impl Store {
                 self.release_metadata_if(victim, |lock| !lock.waiting);
                 continue;
             }
-            self.trace_deadlock(victim);
+            self.record_deadlock(victim);
             self.withdraw_metadata(victim);
             if victim == session {
                 return Err(MdlError::Deadlock);

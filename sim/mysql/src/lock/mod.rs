@@ -14,6 +14,7 @@ pub(crate) mod ready;
 mod release;
 mod report;
 pub mod user_lock;
+pub(crate) mod victims;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -25,6 +26,7 @@ pub use self::report::{ListedLock, mode_name};
 use rowlock_engine::world::Digest;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
+use self::victims::Candidacy;
 use crate::storage::key::Pos;
 use crate::storage::layout::IndexId;
 
@@ -180,6 +182,8 @@ pub struct RowWait {
     /// Orders the waits that complete a cycle of blockers, tracked or not: a later one has a higher
     /// rank than the other waits of its cycle. It is 0 for all other waits.
     pub cycle_rank: u8,
+    /// Whether the transaction may become the victim of the last deadlock that this wait was part of.
+    pub candidacy: Candidacy,
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ impl Store {
         trx.tables.clear();
         trx.lock_structs.clear();
         trx.copy_weight = 0;
+        trx.has_locked_range = false;
         if trx.wait.take().is_some() {
             self.world.footprint.write(name::row_wait(session));
         }

@@ -92,7 +92,7 @@ impl Store {
         self.world.footprint.write(name::WAITS);
         self.world.footprint.read(name::WAITS);
         if self.find_mdl_cycle(session).is_some() {
-            self.trace_deadlock(session);
+            self.record_deadlock(session);
             self.cancel_user_wait(session);
             return Err(UserLockError::Deadlock);
         }

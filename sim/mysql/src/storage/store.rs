@@ -5,6 +5,7 @@ use std::rc::Rc;
 use rowlock_engine::contention::TableContention;
 use rowlock_engine::database::{Footprint, Mark};
 use rowlock_engine::dataflow::{ColumnUsage, ResultUse};
+use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::Differences;
 use rowlock_engine::observation::{Observations, Observed};
 use rowlock_engine::preemption::Preemptor;
@@ -22,6 +23,7 @@ use super::records::{Record, Records};
 use crate::flavor::Flavor;
 use crate::lock::mdl::MdlTable;
 use crate::lock::user_lock::UserLocks;
+use crate::lock::victims::VictimPolicy;
 use crate::lock::{RecordLock, RecordLocks};
 use crate::optimizer::registry::PlanRegistry;
 use crate::session::state::{SessionState, Settings};
@@ -49,11 +51,13 @@ pub struct Store {
     /// the state.
     pub(crate) frees_garbage: bool,
     pub(crate) purge_timing: PurgeTiming,
+    pub(crate) victim_policy: VictimPolicy,
     /// The transactions that became the tracked blocker of an existing wait in the current step,
     /// which may have closed a cycle. Not part of the state.
     pub(crate) new_blockers: Vec<SessionId>,
     pub(crate) observations: Observations,
     pub(crate) differences: Differences,
+    pub(crate) deadlocks: Deadlocks,
     /// Whether `AUTO_INCREMENT` columns skip values. Not part of the state.
     pub(crate) has_key_gaps: bool,
     pub(crate) draws: RandomUsage,
@@ -101,9 +105,11 @@ impl Store {
             contention: TableContention::default(),
             frees_garbage: false,
             purge_timing: PurgeTiming::default(),
+            victim_policy: VictimPolicy::default(),
             new_blockers: Vec::new(),
             observations: Observations::default(),
             differences: Differences::default(),
+            deadlocks: Deadlocks::default(),
             has_key_gaps: false,
             draws: RandomUsage::default(),
             usage: None,

@@ -75,6 +75,9 @@ pub struct Trx {
     pub lock_structs: Vec<(IndexId, Mode, LockKind)>,
     /// The weight of the changes and locks that are not simulated, in an `ALTER TABLE` that copies.
     pub copy_weight: usize,
+    /// Whether the transaction has begun a locking scan that is not a lookup of unique keys. Its
+    /// weight would then be greater in a busier table.
+    pub has_locked_range: bool,
     /// The table locks, in acquisition order.
     pub tables: Vec<(TableId, TableMode)>,
     /// The record lock that the transaction is waiting for.
@@ -105,6 +108,7 @@ impl Trx {
             locks: Vec::new(),
             lock_structs: Vec::new(),
             copy_weight: 0,
+            has_locked_range: false,
             tables: Vec::new(),
             wait: None,
             handles_duplicates: false,
@@ -141,6 +145,7 @@ impl Trx {
         self.locks.hash(digest);
         self.lock_structs.hash(digest);
         self.copy_weight.hash(digest);
+        self.has_locked_range.hash(digest);
         self.tables.hash(digest);
         self.wait.hash(digest);
         self.handles_duplicates.hash(digest);

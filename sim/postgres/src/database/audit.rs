@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Audit, StatementId, query_committed};
+use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -75,6 +76,10 @@ impl Audit for Postgres {
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {
         self.store.differences.applied()
+    }
+
+    fn deadlocks(&self) -> Deadlocks {
+        self.store.deadlocks.clone()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -285,6 +285,7 @@ impl Postgres {
                     for (_, tag, _) in &deadlock.cycle {
                         self.store.mark_lock_order_observed(*tag);
                     }
+                    self.record_deadlock(&deadlock);
                     let error = self.deadlock_error(&deadlock);
                     if let Some(progress) = self.fail_wait(session, &error) {
                         return progress;
@@ -328,6 +329,17 @@ impl Postgres {
         schema
             .name(rel)
             .map_or_else(|| format!("relation {}", rel.0), |name| name.to_string())
+    }
+
+    fn record_deadlock(&mut self, deadlock: &Deadlock) {
+        let members = deadlock.cycle.iter();
+        let requests =
+            members.filter_map(|(member, ..)| self.store.session(*member).pending.as_ref());
+        let statements = Vec::from_iter(requests.map(|pending| match &pending.request {
+            Request::Exec(id, _) => Arc::clone(&self.texts[id.0 as usize]),
+            Request::Batch(text) => Arc::clone(text),
+        }));
+        self.store.deadlocks.record(statements);
     }
 
     fn deadlock_error(&self, deadlock: &Deadlock) -> DbError {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rowlock_engine::contention::TableContention;
 use rowlock_engine::database::{Abstraction, Footprint, Mark};
 use rowlock_engine::dataflow::ColumnUsage;
+use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::Differences;
 use rowlock_engine::observation::Observations;
 use rowlock_engine::preemption::Preemptor;
@@ -92,6 +93,7 @@ pub struct Store {
     pub(crate) tracks_only_observed: bool,
     pub(crate) observations: Observations,
     pub(crate) differences: Differences,
+    pub(crate) deadlocks: Deadlocks,
     pub(crate) contention: TableContention,
     pub(crate) field_types: SeenFieldTypes,
     /// The number of OIDs that the setup has assigned.
@@ -201,6 +203,7 @@ impl Store {
             tracks_only_observed: false,
             observations: Observations::default(),
             differences: Differences::default(),
+            deadlocks: Deadlocks::default(),
             contention: TableContention::default(),
             field_types: SeenFieldTypes::default(),
             setup_oids: 0,

@@ -306,7 +306,8 @@ impl ActiveExploration {
             Verdict::Holds => {
                 let oracle = race.serial_results.oracle.iter();
                 let mut texts = Vec::from_iter(oracle.flat_map(Oracle::blind_spots));
-                if self.global.findings.has_harmless_deadlock && !self.has_unhandled_deadlock() {
+                // PostgreSQL refuses some requests before they wait, so that no cycle is recorded.
+                if self.global.findings.has_harmless_deadlock && !self.has_named_deadlock() {
                     texts.push("a deadlock can occur, and is retried or handled".to_owned());
                 }
                 let mut notes = Vec::from_iter(texts.into_iter().map(Note::coverage));

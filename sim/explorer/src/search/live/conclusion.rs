@@ -222,6 +222,7 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
     let restart = Note::assumption("a worker exited, so your deployment must restart it");
     let rows = tally.rows_with_restart.iter();
     notes.extend(rows.map(|fault| restart.clone().under_row(*fault)));
+    notes.extend(exploration.deadlock_notes());
     notes.extend(exploration.pool_note());
     notes.extend(exploration.difference_notes());
     // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.

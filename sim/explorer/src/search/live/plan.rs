@@ -36,6 +36,10 @@ pub(crate) struct Plan {
     /// Whether the programs do their work once and exit. As in the exhaustive search, such a program
     /// is not started again after a crash, since it would then repeat its work.
     pub(crate) runs_once: bool,
+    /// Whether a deadlock on MySQL or MariaDB always gets a victim that needs a busier table, if it has
+    /// one. Otherwise the usual victim and the others take turns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_busier_table: bool,
     /// Each rule fires at most once. The rules that add jobs fire in their order, because there is
     /// only one producer. Other rules that are due at the same time also fire in their order, and before a job.
     pub(crate) rules: Vec<Rule>,
@@ -579,6 +583,7 @@ impl Plan {
             },
             cost_max: None,
             runs_once: false,
+            has_busier_table: false,
             rules,
         }
     }

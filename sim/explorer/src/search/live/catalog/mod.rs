@@ -138,6 +138,7 @@ impl Catalog {
             },
             cost_max: None,
             runs_once: self.runs_once,
+            has_busier_table: false,
             rules: vec![prompt_job(); jobs],
         }
     }

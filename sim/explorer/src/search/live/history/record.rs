@@ -130,6 +130,8 @@ pub(crate) enum Record {
     /// After a fault, a worker has written something new although periodic writes, such as heartbeats,
     /// were overdue. Only their lateness may have let it recover a job.
     DoubtfulRecovery,
+    /// A deadlock has got its usual victim, although a busier table could have another.
+    SparedVictim,
 
     /// The first end condition that is violated has changed to this one, which comes with the
     /// description of its violation. That is no failure yet, because the workers may still finish the job.

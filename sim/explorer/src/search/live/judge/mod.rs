@@ -51,6 +51,7 @@ struct RunState {
     /// The number of steps up to the first excused repetition of a job.
     first_repetition: Option<usize>,
     has_doubtful_recovery: bool,
+    has_spared_victim: bool,
     /// Why the rest of the latest episode does not matter, if that is so.
     decision: Option<Decision>,
     /// The suspect of the latest episode, as it was when its job counted as lost.
@@ -129,6 +130,7 @@ impl RunState {
                 self.decision = Some(Decision::TimedOut);
             }
             Record::DoubtfulRecovery => self.has_doubtful_recovery = true,
+            Record::SparedVictim => self.has_spared_victim = true,
             Record::Overdue(_) => self.stall = Stall::of_suspect(summary),
             _ => {}
         }
@@ -206,6 +208,11 @@ impl Judge {
     /// Returns whether the run has a [doubtful recovery](Record::DoubtfulRecovery).
     pub(crate) fn has_doubtful_recovery(&self) -> bool {
         self.run.has_doubtful_recovery
+    }
+
+    /// Returns whether a deadlock of the run has [spared a possible victim](Record::SparedVictim).
+    pub(crate) fn has_spared_victim(&self) -> bool {
+        self.run.has_spared_victim
     }
 
     /// Returns whether a timer or the start of the workers was later than the maximum delay allows. That

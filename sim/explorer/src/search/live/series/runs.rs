@@ -37,7 +37,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         Ok(judgment)
     }
 
-    /// Acts on the judgment of the latest episode. This is the only place that makes a control run.
+    /// Acts on the judgment of the latest episode. This makes every control run that the judge asks for.
     ///
     /// # Errors
     /// Returns the failure or the reason if the episode has not passed.
@@ -108,7 +108,10 @@ impl<R: Runner> SeriesRun<'_, R> {
             plan.timers.punctuality = Punctuality::Punctual;
         }
         self.begun += 1;
-        let judgment = self.episode(&plan)?;
+        let mut judgment = self.episode(&plan)?;
+        if matches!(judgment, Judgment::Passed) {
+            judgment = self.try_other_victim()?;
+        }
         if plan.settling.micros == FINAL_SETTLING && self.judge.first_repetition().is_none() {
             self.gaps.idle_micros = self.idle_micros(&judgment);
         }
@@ -145,6 +148,27 @@ impl<R: Runner> SeriesRun<'_, R> {
         };
         let reason = (self.progress)(&report).break_value();
         reason.map_or(Ok(()), |reason| Err(Halt::Stopped(reason)))
+    }
+
+    /// Repeats the current run, whose latest episode has passed, with the other victims of that episode's
+    /// deadlocks, and returns the judgment of the repetition. A series without faults does so for its first
+    /// deadlock that has several possible victims, because that may be its only one.
+    fn try_other_victim(&mut self) -> Result<Judgment, ExploreError> {
+        if self.has_tried_other_victim
+            || self.series.fault.is_some()
+            || !self.judge.has_spared_victim()
+        {
+            return Ok(Judgment::Passed);
+        }
+        self.has_tried_other_victim = true;
+        let mut plans = self.judge.summary().plans.clone();
+        if let Some(last) = plans.last_mut() {
+            last.has_busier_table = true;
+        }
+        // The programs need the same start in order to reach the same deadlock.
+        self.next_run = self.judge.summary().number;
+        self.runner.forget();
+        self.rerun(&plans)
     }
 
     /// Makes the row of the latest fault unknown, after an episode has reached the limit on its steps. The

@@ -124,6 +124,8 @@ pub(crate) struct SeriesRun<'a, R> {
     pub(super) is_open: bool,
     /// What became of the fault of the latest episode.
     pub(super) strike: Strike,
+    /// Whether a run has been [repeated with another victim](Self::try_other_victim) of a deadlock.
+    pub(super) has_tried_other_victim: bool,
 }
 
 impl<'a, R: Runner> SeriesRun<'a, R> {
@@ -147,6 +149,7 @@ impl<'a, R: Runner> SeriesRun<'a, R> {
             next_run: 0,
             is_open: false,
             strike: Strike::default(),
+            has_tried_other_victim: false,
         }
     }
 

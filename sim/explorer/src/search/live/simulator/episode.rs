@@ -98,6 +98,10 @@ impl Episode<'_> {
                 continue;
             }
             let enabled = self.enabled();
+            if let Some(victim) = self.choose_victim(&enabled) {
+                self.take(victim)?;
+                continue;
+            }
             let has_steps = !enabled.is_empty();
             let candidates = self.candidates(enabled, &round);
             let patience = if self.run.is_busy {

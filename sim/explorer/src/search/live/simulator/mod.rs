@@ -5,6 +5,7 @@
 //! * `episode` picks the steps of an episode, and lets time pass between them.
 //! * `rules` fires the rules of the plan.
 //! * `faults` injects a fault, and `disruption` carries out the stages of an outage or a shutdown.
+//! * `victims` chooses the victim of a deadlock on MySQL and MariaDB.
 //! * `recording` takes a step, and records its effects in the history.
 //! * `sites` finds the place of a step, and `statements` collects the SQL that the workers send.
 
@@ -16,6 +17,7 @@ mod rules;
 mod sites;
 mod state;
 mod statements;
+mod victims;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -75,6 +77,7 @@ impl<'a> Simulator<'a> {
         let global = &mut exploration.global;
         // The history lists the rows that each transaction has changed.
         global.config.trace_level = TraceLevel::Rows;
+        victims::offer(global);
         Simulator {
             statements: Statements::default(),
             steps_max,
@@ -201,6 +204,9 @@ impl Runner for Simulator<'_> {
     fn replay(&mut self, steps: &[Choice], excused_jobs: u32) -> Result<Violation, ExploreError> {
         self.restore();
         self.exploration.global.config.excused_jobs = excused_jobs;
-        self.exploration.counterexample(steps)
+        let plan = victims::plan_of(&mut self.exploration.global, steps);
+        let mut violation = self.exploration.counterexample(steps)?;
+        violation.schedule.plans.extend(plan);
+        Ok(violation)
     }
 }
