@@ -89,14 +89,16 @@ impl Names {
     ///
     /// The function starts on line `first` of `source`, and the call that sends the statement is on
     /// line `line`. Lines are numbered from 1. The names are looked for in the function up to the
-    /// end of that call, and in the headers of the blocks around it, such as its class.
+    /// end of that call, and in the headers of the blocks around it, such as its class. A constant that
+    /// the call uses counts as if its definition stood in the function.
     pub(super) fn mention(&self, source: &str, first: u32, line: u32) -> Mention {
         let lines = Vec::from_iter(source.lines());
         let call = (line as usize).saturating_sub(1).min(lines.len());
         let first = (first as usize).saturating_sub(1).min(call);
         let headers = enclosing_lines(&lines, first);
         let end = call + call_length(&lines[call..]);
-        let body = without_comments(&lines[first..end]);
+        let mut body = without_comments(&lines[first..end]);
+        body.extend(text_constants(&lines, &lines[call..end]));
         // If the function runs this query and later calls the method that it overrides, the query
         // is its own addition. That holds even if it names no table, as in a mixin for several
         // models.
@@ -211,6 +213,40 @@ impl Names {
         let mut names = public.flat_map(|identifier| identifier.split("__"));
         names.any(|name| self.searched.contains(&column_words(name)))
     }
+}
+
+/// Returns the lines that define the string constants which `call` uses, such as `NEXT = "SELECT ..."` for
+/// `execute(NEXT)`. A constant has a name in capitals. Its definition ends before a blank line or the next one.
+fn text_constants<'a>(lines: &[&'a str], call: &[&str]) -> Vec<&'a str> {
+    let used = Vec::from_iter(
+        call.iter()
+            .flat_map(|line| identifiers(before_comment(line))),
+    );
+    let mut is_used = false;
+    let mut found = Vec::new();
+    for line in lines {
+        if let Some((name, value)) = constant_definition(line) {
+            let is_text = value.contains(['"', '\'', '`']) || ["", "("].contains(&value.trim());
+            is_used = is_text && used.contains(&name);
+        }
+        is_used &= !line.trim().is_empty();
+        found.extend(is_used.then_some(*line));
+    }
+    found
+}
+
+/// Returns the name and the rest of a line such as `NEXT = ...` or `const NEXT: &str = ...`.
+fn constant_definition(line: &str) -> Option<(&str, &str)> {
+    let (target, value) = line.split_once('=')?;
+    let mut words = target.split(':').next()?.split_whitespace();
+    let name = words.next_back()?;
+    let is_constant = name.starts_with(|c: char| c.is_ascii_uppercase() || c == '_')
+        && name
+            .chars()
+            .all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_');
+    // A line of SQL such as `WHERE ID = 1` defines nothing.
+    let has_only_keywords = words.all(|word| ["const", "static", "export", "pub"].contains(&word));
+    (is_constant && has_only_keywords).then_some((name, value))
 }
 
 /// Returns the identifiers with which some code can name a column: a keyword argument (`f(slug=a)`), a key
@@ -637,6 +673,19 @@ mod tests {
             names.skip_getters(&mut stack);
             let found = stack.iter().position(|at| at.mention == Mention::Statement);
             assert_eq!(found, Some(holder), "{function}: {call}");
+        }
+    }
+
+    #[test]
+    fn a_call_mentions_what_its_constant_does() {
+        let names = Names::of("SELECT * FROM job WHERE lane = 1", Dialect::MySql);
+        for constants in [
+            "NEXT = \"\"\"SELECT *\nFROM job WHERE lane = 1\"\"\"\nPING = 'SELECT 1'",
+            "const PING = 'SELECT 1';\nconst NEXT =\n  'SELECT * FROM job WHERE lane = 1';",
+        ] {
+            let source = format!("{constants}\n\ndef work(db):\n  db.run(PING)\n  db.run(NEXT)");
+            assert_eq!(names.mention(&source, 5, 6), Mention::Nothing, "{source}");
+            assert_eq!(names.mention(&source, 5, 7), Mention::Statement, "{source}");
         }
     }
 
