@@ -49,9 +49,15 @@ pub fn illegal_type(ty: &str, function: &str) -> DbError {
     mysql(4079, "HY000", message)
 }
 
-/// Creates a syntax error. MySQL shows up to 80 characters starting at the token; SQLite shows only
-/// the token. The parser does not know the whole grammar, so the statement may be valid.
+/// Creates the syntax error for a statement that the parser cannot read. The parser does not know the
+/// whole grammar, so the statement may be valid.
 pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
+    invalid_syntax(dialect, text, at, end).into_parser_failure()
+}
+
+/// Creates a syntax error that the server is known to report too. MySQL shows up to 80 characters
+/// starting at the token; SQLite shows only the token.
+pub fn invalid_syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
     let rest = text.get(at..).unwrap_or_default();
     let error = match dialect {
         Dialect::Sqlite if rest.trim().is_empty() => sqlite(1, "incomplete input"),
@@ -80,7 +86,7 @@ pub fn syntax(dialect: Dialect, text: &str, at: usize, end: usize) -> DbError {
             )
         }
     };
-    error.at(at).into_parser_failure()
+    error.at(at)
 }
 
 /// On MariaDB, fully qualifies the column name in an "incorrect value" error.

@@ -45,17 +45,6 @@ impl walk::Visitor for Inputs {
     }
 }
 
-fn symbol(op: Compare) -> &'static str {
-    match op {
-        Compare::Eq => "=",
-        Compare::Ne => "<>",
-        Compare::Lt => "<",
-        Compare::Le => "<=",
-        Compare::Gt => ">",
-        Compare::Ge => ">=",
-    }
-}
-
 impl CapturedPredicate {
     /// Explains the result of [`observe`](Self::observe) for a stored row. `map` is that of its partition.
     pub(super) fn explain(&self, map: Option<&[usize]>, row: &Row) -> Explanation {
@@ -154,11 +143,11 @@ impl Subject<'_> {
         let quantified = |op, all: bool| match (op, all) {
             (Compare::Eq, false) => "IN".to_owned(),
             (Compare::Ne, true) => "NOT IN".to_owned(),
-            _ => format!("{} {}", symbol(op), if all { "ALL" } else { "ANY" }),
+            _ => format!("{} {}", op.symbol(), if all { "ALL" } else { "ANY" }),
         };
         let (left, operator, right) = match test {
             Expr::Compare { op, sides, .. } => {
-                (&sides.0, symbol(*op).to_owned(), Some(self.term(&sides.1)?))
+                (&sides.0, op.symbol().to_owned(), Some(self.term(&sides.1)?))
             }
             Expr::Distinct {
                 distinct, sides, ..

@@ -4,6 +4,7 @@ use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
 use crate::catalog::ConflictAction;
+use crate::errors;
 use crate::parse::ast::{
     Assignment, Cte, Delete, Ident, Insert, InsertSource, Node, NodeKind, SelectItem, Statement,
     TableRef, Update, Upsert,
@@ -253,6 +254,14 @@ impl Parser<'_> {
         let (order, limit) = self.order_and_limit()?;
         let returning = if self.is_sqlite() {
             self.returning()?
+        } else if self.is_word("RETURNING") {
+            // Neither server has this clause, so the error is no gap in this parser.
+            return Err(errors::invalid_syntax(
+                self.dialect,
+                self.text,
+                self.at(),
+                self.token().end,
+            ));
         } else {
             None
         };
@@ -440,6 +449,25 @@ impl Parser<'_> {
             )
         } else {
             Ok(operand)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_model::Dialect;
+
+    use crate::parse::parse;
+
+    /// MySQL 9.7 and MariaDB 11.8 give this error.
+    #[test]
+    fn update_with_returning_is_a_certain_syntax_error() {
+        for dialect in [Dialect::MySql, Dialect::MariaDb] {
+            let parsed = parse("update r set v=1 returning id", dialect);
+            let error = parsed[0].as_ref().unwrap_err();
+            assert_eq!(&*error.code, "1064");
+            assert!(error.message.ends_with("near 'returning id' at line 1"));
+            assert!(!error.is_parser_failure());
         }
     }
 }
