@@ -1,6 +1,7 @@
 //! Reports for `replay` and `mirror`, which compare the expected and actual outcome of each step.
 
 use anstyle::Style;
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::Event;
 use rowlock_model::{ErrorClass, Outcome};
 use rowlock_scenarios::replay::{
@@ -80,8 +81,10 @@ impl ReplayReport {
 
     /// Returns the overall result.
     pub fn summary(&self) -> Summary {
+        let mut unforced = self.replay.unforced_plans.iter();
         match (&self.replay.conclusion, self.diverged()) {
             (Conclusion::Confirmed, _) => Summary::Confirmed,
+            _ if unforced.any(PlanChoice::offers_victims) => Summary::OtherBranch,
             _ if !self.replay.unforced_plans.is_empty() => Summary::PlanNotForced,
             (Conclusion::Refuted, _) => Summary::Refuted,
             (_, Some((_, step))) if matches!(step.verdict, StepVerdict::OtherBranch { .. }) => {
@@ -523,6 +526,14 @@ mod tests {
         report.is_for_review = true;
         assert_eq!(report.recurrence(), None);
         assert_eq!(saved(Conclusion::Refuted).recurrence(), None);
+    }
+
+    #[test]
+    fn a_server_that_aborts_its_usual_victim_refutes_nothing() {
+        let mut report = replayed(Conclusion::Refuted, StepVerdict::Same);
+        report.replay.unforced_plans = vec![PlanChoice::OtherVictim];
+        assert_eq!(report.summary(), Summary::OtherBranch);
+        assert_eq!(report.status(), Status::Inconclusive);
     }
 
     #[test]

@@ -271,7 +271,9 @@ sql = 'SELECT id FROM job'
 fn a_scan_of_a_range_makes_a_heavier_transaction_a_possible_victim() {
     let poll = "SELECT * FROM job FORCE INDEX (by_lane) WHERE lane = 1 FOR UPDATE";
     for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
-        let found = violation(explore(flavor, &POLL_AND_DELETE.replace("POLL", poll)));
+        let found = explore(flavor, &POLL_AND_DELETE.replace("POLL", poll));
+        assert_eq!(found.notes, []);
+        let found = violation(found);
         assert_eq!(found.schedule.plans, [PlanChoice::OtherVictim]);
         let mut events = found.schedule.events.iter();
         let aborted = events.find(|event| matches!(event.choice, Choice::Deadlock(_)));

@@ -144,6 +144,7 @@ impl ActiveExploration {
                         if plan.offers_victims() =>
                     {
                         violation.schedule.plans = vec![plan];
+                        exploration.notes.clear();
                     }
                     Verdict::Violated(violation) | Verdict::Review(violation) => {
                         violation.schedule.plans = vec![plan];
