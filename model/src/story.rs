@@ -17,7 +17,7 @@ use crate::schedule::Loss;
 pub struct JobStory {
     /// The number of the job, counted from 1. It is `None` if the rows come from the setup, or from several jobs.
     pub job: Option<u32>,
-    /// What has become of the job.
+    /// Whether the job was lost or repeated.
     pub fate: Fate,
     /// Whether the run took place on a simulator. A real server shows no times, no reasons for the result
     /// of a statement, and only some of the writes.
@@ -26,7 +26,7 @@ pub struct JobStory {
     pub end: Moment,
     /// The rows that the story follows. Other types refer to a row by its index in this list.
     pub rows: Vec<JobRow>,
-    /// What happened to the job, in the order of the steps.
+    /// The history of the job, in the order of the steps.
     pub entries: Vec<Entry>,
     /// The number of faults that precede those in `entries`.
     pub earlier_faults: usize,
@@ -38,7 +38,7 @@ pub struct JobStory {
     pub workers: Vec<WorkerState>,
 }
 
-/// What has become of the job of a [`JobStory`].
+/// The outcome of the job of a [`JobStory`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fate {
@@ -184,7 +184,7 @@ pub struct Entry {
     pub adds_job: Option<u32>,
     /// The statement that is concerned, if there is one.
     pub statement: Option<Sent>,
-    /// What happened.
+    /// The kind of the entry, with its details.
     pub what: Happening,
 }
 
@@ -394,9 +394,9 @@ pub struct Period {
 pub struct Execution {
     /// When it ran.
     pub at: Moment,
-    /// What the client got.
+    /// The answer that the client has received.
     pub reply: Reply,
-    /// What each scan of the table did with the row. A statement has several if, for example, it has
+    /// The scans of the row's table. A statement has several if, for example, it has
     /// subqueries. The list is empty if the statement failed or still waits, and on a real server.
     pub scans: Vec<Scan>,
     /// If the row alone does not explain the result, up to three other rows that the statement examined.
@@ -406,13 +406,13 @@ pub struct Execution {
 /// One scan of the table of a lost job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
-    /// What it did with the row.
+    /// The way in which the scan has treated the row.
     pub finding: ScanFinding,
     /// The statement inside a stored function to which it belongs, if there is one.
     pub inner: Option<InnerStatement>,
 }
 
-/// What a [`Scan`] did with a row.
+/// The way in which a [`Scan`] has treated a row, such as the condition that has rejected it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScanFinding {
@@ -469,7 +469,7 @@ pub enum Operand {
     List(Vec<Datum>),
 }
 
-/// What a worker is doing at the end of a run.
+/// The state of a worker at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerState {
     /// The name of the process.
@@ -526,7 +526,7 @@ pub struct ConnectionState {
     pub number: u32,
     /// When the connection ended, if it has.
     pub ended: Option<Moment>,
-    /// What it holds, such as `an open transaction` or `the advisory lock 42`, each with the statement that took it.
+    /// The resources that it holds, such as `an open transaction` or `the advisory lock 42`, each with the statement that took it.
     pub holds: Vec<(String, Act)>,
     /// The channels for which it has run `LISTEN`, and no `UNLISTEN` since.
     pub channels: Vec<String>,

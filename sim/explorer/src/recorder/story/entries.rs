@@ -14,7 +14,7 @@ use super::log::connection_name;
 use super::run::{Call, Routine, Write};
 use super::subject::{Narrator, words};
 
-/// What the workers know about the rows of the story while the calls are examined in their order.
+/// The workers' knowledge of the rows of the story, which grows as the calls are examined in their order.
 #[derive(Default)]
 struct Knowledge<'a> {
     /// The version that each worker has last received or written, by its name and the chain.

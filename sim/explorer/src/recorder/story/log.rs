@@ -33,7 +33,7 @@ pub(crate) enum Steps<'a> {
     Schedule(&'a Schedule),
 }
 
-/// What a run has recorded. A connection is given by an index, which a restarted worker uses again.
+/// The record of a run. A connection is given by an index, which a restarted worker uses again.
 pub(super) struct Log {
     pub(super) dialect: Dialect,
     pub(super) steps: Vec<Step>,
@@ -55,7 +55,7 @@ pub(super) struct Step {
     pub(super) traces: Vec<(usize, TraceEvent)>,
     /// The results that the client has received. A batch has one for each of its statements.
     pub(super) results: Vec<QueryResult>,
-    /// What `connection` holds after the step, such as `the advisory lock 42`.
+    /// The resources that `connection` holds after the step, such as `the advisory lock 42`.
     pub(super) holds: Vec<String>,
     pub(super) has_transaction: bool,
     pub(super) wait: Option<LockWait>,
@@ -67,7 +67,7 @@ pub(super) struct Step {
     pub(super) exit: Option<bool>,
     /// Whether an outage has refused an attempt of the process to connect.
     pub(super) is_refused: bool,
-    /// What processes have printed, each with its name.
+    /// The text that processes have printed in this step, each with the name of its process.
     pub(super) output: Vec<(String, String)>,
 }
 

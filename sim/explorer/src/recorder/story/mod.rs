@@ -41,7 +41,7 @@ use super::stacks::RoutineLocator;
 use crate::explorer::ActiveExploration;
 use crate::property::check::PropertyKind;
 
-/// A story, with what else the replay of its run has found.
+/// A story, with the call stacks that the replay of its run has found.
 pub(crate) struct Told {
     pub(crate) story: JobStory,
     /// The call stack of each step that has one.

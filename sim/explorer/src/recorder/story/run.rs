@@ -431,7 +431,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What tells a call apart from those of other statements.
+/// The features of a call that distinguish it from the calls of other statements.
 struct Sending {
     pattern: String,
     numbers: Vec<i32>,

@@ -17,7 +17,7 @@ use crate::recorder::tables::trace_as_sent;
 /// The rank of a statement that has named another row by its key and found it, such as the deletion of another job.
 const ROUTINE_RANK: u8 = 4;
 
-/// What the executions of one period have in common.
+/// The features that the executions of one period have in common.
 #[derive(PartialEq)]
 struct Form {
     reply: Discriminant<Reply>,

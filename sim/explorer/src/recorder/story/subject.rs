@@ -20,7 +20,7 @@ use crate::recorder::tables::trace_statement;
 /// The number of rows that a story follows if it is not known which of them belong to the job.
 const CANDIDATES_MAX: usize = 4;
 
-/// What a story is about. For a given job of a run that has passed, only `job` is set.
+/// The job or the violation that a story is about. For a given job of a run that has passed, only `job` is set.
 #[derive(Clone, Default)]
 pub(crate) struct Subject {
     /// The number of the job. If it is `None`, the job is found from `counted` or `query`.
