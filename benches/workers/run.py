@@ -52,7 +52,7 @@ VARIABLES = {
 # The words of family/cases.py for the violations of the contract of --handled.
 VIOLATIONS = {
     "violated: no job is lost": "NEVER",
-    "violated: a worker takes no job": "NEVER",
+    "violated: every worker keeps taking jobs": "NEVER",
     "violated: only a fault repeats a job": "TWICE",
 }
 

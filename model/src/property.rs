@@ -57,7 +57,7 @@ impl Property {
             Property::Failed => "failed",
             Property::Stuck => "stuck",
             Property::Panic => "panic",
-            Property::Stalled => "a worker takes no job",
+            Property::Stalled => "every worker keeps taking jobs",
             Property::Stated(name) => name,
         }
     }

@@ -14,7 +14,7 @@ use crate::poller::{
     lease, queue, queue_with, run, sleep,
 };
 
-const STALLED: &str = "none: once; outage: violated: a worker takes no job";
+const STALLED: &str = "none: once; outage: violated: every worker keeps taking jobs";
 
 /// The beginning of the note on a worker whose test alone has given no result.
 const UNTESTED: &str = "it is unknown whether";

@@ -196,6 +196,6 @@ fn a_restarted_worker_does_not_hide_that_its_shutdown_has_stopped_the_other() {
         .workers(main)
         .sweep(Shutdown)
         .run()
-        .assert_fails("none: once; shutdown: violated: a worker takes no job")
+        .assert_fails("none: once; shutdown: violated: every worker keeps taking jobs")
         .assert_says("takes no job after the shutdown of another worker");
 }

@@ -322,7 +322,7 @@ mod bugs {
     fn gives_up_reconnecting() {
         let check = THREADS.with(Bug::GivesUpReconnecting);
         let report = check.sweep(Outage).budget(5_000).run();
-        report.assert_fails("none: once; outage: violated: a worker takes no job");
+        report.assert_fails("none: once; outage: violated: every worker keeps taking jobs");
     }
 
     /// The heartbeat renews all jobs with this owner. If the reply to a claim is lost, it renews forever a
@@ -349,7 +349,7 @@ mod bugs {
         let report = NOTIFY.with(Bug::ListenNotRenewed).run();
         report.assert_fails(
             "none: once; delay, crash: twice; drop, kill: NEVER; \
-             outage: violated: a worker takes no job; shutdown: once",
+             outage: violated: every worker keeps taking jobs; shutdown: once",
         );
     }
 
