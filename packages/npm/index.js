@@ -126,13 +126,16 @@ function parseObjects(stdout) {
   return objects;
 }
 
+/** Returns a case as its report shows it. A pass can have a shorter table, scope and list of notes. */
+const shown = (found) => ({ ...found, ...found.short });
+
 const claim = ({ found, faults }) => (faults ? `${found}\n${faults.text}` : found);
 
 function describeSize({ live, counts, program_runs: runs }) {
   return !live && counts && runs && `states: ${counts.states}, program runs: ${runs}`;
 }
 
-function describe({ case: found, counterexample }) {
+function describe(found, counterexample) {
   const notes = (found.notes ?? []).map((note) => `note: ${note}`);
   if (counterexample) return [counterexample.text, ...notes].join("\n").trim();
   const lines = [
@@ -195,7 +198,7 @@ function makeResult(objects, diagnostics, htmlReport, rerun) {
   const counts = Object.entries(found.counts ?? {}).filter(([, count]) => /^\d+$/.test(count));
   const parts = [
     diagnostics.trim(),
-    describe(objects),
+    describe(shown(found), objects.counterexample),
     confirmation?.message,
     fixes?.text?.trim(),
     found.schedule_file && `replay it: ROWLOCK_REPLAY=${shellWord(found.schedule_file)} ${rerun}`,
@@ -214,7 +217,7 @@ function makeResult(objects, diagnostics, htmlReport, rerun) {
     counts: Object.fromEntries(counts.map(([name, count]) => [name, Number(count)])),
     live: found.live,
     notes: found.notes ?? [],
-    claim: claim(found).replace(CONTROL_CHARACTERS, "\ufffd"),
+    claim: claim(shown(found)).replace(CONTROL_CHARACTERS, "\ufffd"),
     report: parts.filter(Boolean).join("\n\n").replace(CONTROL_CHARACTERS, "\ufffd"),
     htmlReport,
   };

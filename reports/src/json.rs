@@ -97,9 +97,46 @@ struct CaseObject<'a> {
     live: Option<LiveObject>,
     #[serde(skip_serializing_if = "Option::is_none")]
     faults: Option<TableObject>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    short: Option<ShortPass<'a>>,
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
+}
+
+/// The parts of the short report of a pass. Each key replaces the key of the case that has the same name, so the
+/// libraries for tests need not know where a note belongs.
+#[derive(Serialize)]
+struct ShortPass<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    faults: Option<TableText>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scope: Option<String>,
+    notes: Vec<&'a str>,
+}
+
+/// The table of faults, with the notes that weaken a row under that row.
+#[derive(Serialize)]
+struct TableText {
+    text: String,
+}
+
+impl<'a> ShortPass<'a> {
+    /// Returns `None` unless the case has passed, and its short report differs from the full one.
+    fn new(result: &'a CaseResult) -> Option<ShortPass<'a>> {
+        let found = result
+            .exploration
+            .as_ref()
+            .filter(|_| result.has_passed())?;
+        let width = detail::embedded().width;
+        let text = faults::lines_with_caveats(&found.faults, &result.notes, width).join("\n");
+        let short = ShortPass {
+            faults: (!text.is_empty()).then_some(TableText { text }),
+            scope: result.short_scope("more in the result's `notes`"),
+            notes: result.notes_after_table(true),
+        };
+        (short.scope.is_some() || short.notes != result.note_texts()).then_some(short)
+    }
 }
 
 /// A finding without its counterexample.
@@ -366,8 +403,8 @@ fn interleavings(count: Interleavings) -> String {
     }
 }
 
-/// Renders the result of one case (`"type": "case"`).
-pub fn case(result: &CaseResult) -> String {
+/// Renders the result of one case (`"type": "case"`). If it `is_verbose`, a pass has no short form.
+pub fn case(result: &CaseResult, is_verbose: bool) -> String {
     let exploration = result.exploration.as_ref();
     let violation = exploration.and_then(|e| e.verdict.violation());
     let keys = |v: &Violation| Some(FindingKeys::new(v.finding.as_ref()?, &result.entry(v)?));
@@ -422,6 +459,7 @@ pub fn case(result: &CaseResult) -> String {
             .collect(),
         live: exploration.and_then(LiveObject::new),
         faults: exploration.and_then(|e| TableObject::new(&e.faults)),
+        short: ShortPass::new(result).filter(|_| !is_verbose),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
             transitions: e.counts.transitions,
@@ -758,12 +796,14 @@ mod tests {
     use std::time::Duration;
 
     use expect_test::expect;
+    use rowlock_model::note::Placement;
     use rowlock_model::schedule::{Loss, ProcessId, RequestId, Schedule};
     use rowlock_model::scope::Scope;
     use rowlock_model::verdict::Exploration;
     use rowlock_model::{Dialect, Isolation};
 
     use super::*;
+    use crate::terminal::Remark;
 
     fn case_of(verdict: Option<Verdict>) -> CaseResult {
         let scope = Scope {
@@ -851,13 +891,44 @@ mod tests {
             answers: Vec::new(),
         };
         let text = [
-            case(&case_of(Some(Verdict::Violated(Box::new(violation))))),
-            case(&case_of(None)),
+            case(
+                &case_of(Some(Verdict::Violated(Box::new(violation)))),
+                false,
+            ),
+            case(&case_of(None), false),
         ]
         .join("\n");
         expect![[r#"
             {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"drops":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; 2 preemptions; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
             {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"unsupported","expected":"holds","found":"x","met":false,"detail":"MERGE"}"#]].assert_eq(&text);
+    }
+
+    #[test]
+    fn a_pass_has_its_short_form_beside_all_notes() {
+        let mut result = case_of(Some(Verdict::Holds));
+        let short = |result: &CaseResult, is_verbose| {
+            let object: serde_json::Value =
+                serde_json::from_str(&case(result, is_verbose)).unwrap();
+            assert_eq!(
+                object["notes"].as_array().unwrap().len(),
+                result.notes.len()
+            );
+            object["short"].clone()
+        };
+        let remark = |text: &str, placement| Remark {
+            text: text.to_owned(),
+            placement,
+        };
+        result.notes = vec![remark("general", Placement::Verdict)];
+        assert!(short(&result, false).is_null());
+        result.exploration.as_mut().unwrap().faults.row(None);
+        result.notes.push(remark("usual", Placement::Background));
+        result.notes.push(remark("caveat", Placement::Row(None)));
+        assert!(short(&result, true).is_null());
+        let short = short(&result, false);
+        assert_eq!(short["notes"], serde_json::json!(["general"]));
+        let table = short["faults"]["text"].as_str().unwrap();
+        assert!(table.ends_with("\n       note: caveat"), "{table}");
     }
 
     #[test]

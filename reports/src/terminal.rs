@@ -12,6 +12,7 @@ use rowlock_model::verdict::{Exploration, Remainder, Verdict, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
 use crate::brief;
+use crate::faults;
 use crate::finding;
 use crate::frame::Frame;
 use crate::layout::{padding, pluralize, width};
@@ -159,8 +160,29 @@ impl From<String> for Remark {
 impl CaseResult {
     /// Returns the distinct sentences of all notes, wherever a report shows them.
     pub fn note_texts(&self) -> Vec<&str> {
+        self.texts_where(|_| true)
+    }
+
+    /// Returns the distinct sentences of the notes that are not printed under a row of the table. The report of a
+    /// pass leaves out the background if it `is_short`.
+    pub(crate) fn notes_after_table(&self, is_short: bool) -> Vec<&str> {
+        let table = self.exploration.as_ref().map(|found| &found.faults);
+        self.texts_where(|note| {
+            let is_in_table = table.is_some_and(|table| faults::has_row_for(table, note));
+            let is_hidden = is_short && note.placement == Placement::Background;
+            !is_in_table && !is_hidden
+        })
+    }
+
+    /// Returns whether the search has ended without a finding, and without anything that rules out a pass.
+    pub(crate) fn has_passed(&self) -> bool {
+        let verdict = self.exploration.as_ref().map(|found| &found.verdict);
+        verdict.is_some_and(|verdict| *verdict == Verdict::Holds || verdict.is_clean_sample())
+    }
+
+    fn texts_where(&self, is_wanted: impl Fn(&Remark) -> bool) -> Vec<&str> {
         let mut texts = Vec::new();
-        for note in &self.notes {
+        for note in self.notes.iter().filter(|note| is_wanted(note)) {
             if !texts.contains(&&*note.text) {
                 texts.push(&*note.text);
             }
@@ -225,8 +247,8 @@ impl CaseResult {
     /// Returns a short form of the [scope](Self::scope), such as `PostgreSQL 18; 2 copies of worker; one
     /// fault at a time; delays up to 1 h; more with -v`. Returns `None` unless the verdict rests on episodes
     /// and has a table, which then says what was covered. The scope of any other pass defines its verdict,
-    /// and must be shown in full.
-    pub(crate) fn short_scope(&self) -> Option<String> {
+    /// and must be shown in full. The last clause is `rest`, which says where the reader finds more.
+    pub(crate) fn short_scope(&self, rest: &str) -> Option<String> {
         let Exploration { scope, faults, .. } = self.exploration.as_ref()?;
         if scope.live.is_none() || faults.rows.is_empty() {
             return None;
@@ -254,7 +276,7 @@ impl CaseResult {
                 scope.trusted_services.join(", ")
             ));
         }
-        clauses.push("more with -v".to_owned());
+        clauses.push(rest.to_owned());
         Some(clauses.join("; "))
     }
 }

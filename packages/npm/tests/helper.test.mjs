@@ -95,11 +95,24 @@ test("a worker that never exits passes, but does not hold", hasVirtualTime ? lon
   };
   const write = mock.method(process.stderr, "write", () => true);
   const result = await assertNoViolation(worker).finally(() => write.mock.restore());
-  assert.match(write.mock.calls.at(-1).arguments[0], /\nscope: .*\nnote: /);
+  assert.match(write.mock.calls.at(-1).arguments[0], /\nscope: .*; more in the result's `notes`/);
+  assert.ok(result.notes.some((note) => !result.report.includes(note)));
   assert.equal(result.verdict, "no-violation");
   assert.match(result.claim, /^no violation: .*\nfault +a job is handled/);
   assert.ok(result.live.jobs > 0);
   await assert.rejects(assertHolds(worker), { message: /found no-violation\n.*assertNoViolation/ });
+});
+
+test("a repeated job is reported with its story", hasVirtualTime ? long : { skip: "needs virtual time" }, async () => {
+  const { report } = await assertViolated({
+    cwd,
+    command: ["node", "polling/worker.js"],
+    setup: "polling/schema.sql",
+    enqueue: "INSERT INTO job (id) VALUES ({n})",
+    atMostOnce: "job {n} acknowledged",
+    faults: "delay",
+  });
+  assert.match(report, /\nWhat happened to job \d[^]*worker\.js:\d+ [^]*\nExpired lease\n/);
 });
 
 test("requests race on a server", async () => {

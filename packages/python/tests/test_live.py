@@ -128,6 +128,21 @@ def test_a_pass_is_not_called_holds(rowlock, request):
         rowlock.assert_holds()
 
 
+def test_a_pass_is_short_but_keeps_all_notes(rowlock):
+    rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=False), count=2)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").handled("job {n} handled")
+    result = rowlock.faults("none").budget(3000).assert_no_violation()
+    assert "\nscope: PostgreSQL 18; 2 copies of work; no faults; more in" in result.report
+    assert any(note not in result.report for note in result.notes)
+
+
+def test_a_lost_job_is_reported_with_its_story(rowlock):
+    rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=True), count=2)
+    rowlock.enqueue("INSERT INTO job VALUES ({n})").handled("job {n} handled").faults("crash")
+    report = rowlock.budget(5000).assert_violated("no job is lost").report
+    assert "What happened to job" in report and "FAULT: crashes" in report
+
+
 def test_a_pass_names_the_known_differences_that_apply(rowlock):
     explorer = queue(rowlock).faults("none").budget(4000)
     explorer.setup("ALTER TABLE job ADD place point DEFAULT '(1, 2)'")

@@ -222,7 +222,8 @@ impl Outcome {
         let notes = Vec::from_iter(list(&case["notes"]).filter_map(text));
         let mut body = text_of("counterexample", "text").unwrap_or_else(|| summary(case));
         body.truncate(body.trim_end().len());
-        body.extend(notes.iter().map(|note| format!("\nnote: {note}")));
+        let shown_notes = list(shown(case, "notes")).filter_map(text);
+        body.extend(shown_notes.map(|note| format!("\nnote: {note}")));
         for property in list(&case["warnings"]).filter_map(|warning| text(&warning["property"])) {
             body += &format!("\nwarning: with another query plan, violated: {property}");
         }
@@ -282,9 +283,14 @@ fn location(frame: &Value) -> Option<Location> {
     })
 }
 
+/// Returns a key of a case as its report shows it. A pass can have a shorter table, scope and list of notes.
+fn shown<'a>(case: &'a Value, key: &str) -> &'a Value {
+    case["short"].get(key).unwrap_or(&case[key])
+}
+
 /// Describes a case that has no counterexample.
 fn summary(case: &Value) -> String {
-    let parts = [&case["found"], &case["faults"]["text"]];
+    let parts = [&case["found"], &shown(case, "faults")["text"]];
     let found = Vec::from_iter(parts.into_iter().filter_map(text)).join("\n");
     let detail = text(&case["detail"]).filter(|detail| !found.contains(detail));
     let states = &case["counts"]["states"];
@@ -292,7 +298,7 @@ fn summary(case: &Value) -> String {
         .as_u64()
         .filter(|_| case["live"].is_null());
     let size = runs.map(|runs| format!("states: {states}, program runs: {runs}"));
-    let scope = text(&case["scope"]).map(|scope| format!("scope: {scope}"));
+    let scope = text(shown(case, "scope")).map(|scope| format!("scope: {scope}"));
     Vec::from_iter([Some(found), detail, size, scope].into_iter().flatten()).join("\n")
 }
 
@@ -393,6 +399,21 @@ mod tests {
         }
         let unknown = json!({ "type": "case", "verdict": "new" });
         assert_eq!(Outcome::parse(&[unknown], ""), None);
+    }
+
+    #[test]
+    fn a_pass_is_reported_in_its_short_form() {
+        let case = json!({
+            "type": "case", "verdict": "no-violation", "found": "no violation",
+            "faults": { "text": "table" }, "scope": "long", "notes": ["usual", "caveat"],
+            "short": { "faults": { "text": "table with caveat" }, "scope": "brief", "notes": [] },
+        });
+        let outcome = Outcome::parse(&[case], "").unwrap();
+        assert_eq!(
+            outcome.report,
+            "no violation\ntable with caveat\nscope: brief"
+        );
+        assert_eq!(outcome.notes, ["usual", "caveat"]);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! One case as text: its status and verdict, its scope, notes and warnings, and its counterexample.
 
 use anstyle::Style;
-use rowlock_model::note::Placement;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::work::StageCost;
@@ -414,7 +413,7 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     let short_scope = report
         .result()
         .filter(|_| is_short)
-        .and_then(CaseResult::short_scope);
+        .and_then(|result| result.short_scope("more with -v"));
     let scope = short_scope.or_else(|| report.scope());
     let scope = scope.map(|scope| format!("scope: {scope}"));
     let mut lines = Vec::from_iter(scope.map(|scope| (scope, palette.dim)));
@@ -440,15 +439,11 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
             accepted.map(|violation| format!("accepted: {}", finding::sentence(violation)));
         lines.extend(accepted.map(|line| (line, palette.dim)));
     }
-    let table = report.exploration().map(|found| &found.faults);
-    for note in report.notes() {
-        let is_in_table = table.is_some_and(|table| faults::has_row_for(table, note));
-        let is_hidden = is_short && note.placement == Placement::Background;
-        let line = (format!("note: {}", note.text), palette.warn);
-        if !is_in_table && !is_hidden && !lines.contains(&line) {
-            lines.push(line);
-        }
-    }
+    let notes = report
+        .result()
+        .into_iter()
+        .flat_map(|result| result.notes_after_table(is_short));
+    lines.extend(notes.map(|note| (format!("note: {note}"), palette.warn)));
     if let Some(violation) = report.violation() {
         let plans = plans::describe(&violation.schedule.plans).into_iter();
         lines.extend(plans.map(|line| (line, Style::new())));

@@ -217,9 +217,7 @@ impl CaseReport {
         self.result().map_or(&[], |result| &result.notes)
     }
 
-    /// Returns whether the search has ended without a finding, and without anything that rules out a pass.
     fn has_passed(&self) -> bool {
-        let verdict = self.exploration().map(|found| &found.verdict);
-        verdict.is_some_and(|verdict| *verdict == Verdict::Holds || verdict.is_clean_sample())
+        self.result().is_some_and(CaseResult::has_passed)
     }
 }

@@ -739,7 +739,8 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
     let Some(result) = &mut report.result else {
         panic!("no verdict");
     };
-    assert!(json::case(result).contains(r#""pattern":"lost update","headline":"Lost update: "#));
+    let object = json::case(result, false);
+    assert!(object.contains(r#""pattern":"lost update","headline":"Lost update: "#));
     let Verdict::Violated(violation) = &mut result.exploration.as_mut().unwrap().verdict else {
         panic!("no violation");
     };

@@ -70,7 +70,7 @@ class Result:
     The keys are ``episodes`` (the trials), ``jobs``, ``crashes``, ``pauses`` and others.
     """
     notes: tuple[str, ...] = field(repr=False)
-    """Remarks about what the check did not cover."""
+    """All remarks about what the check did not cover, including those that `report` leaves out."""
     claim: str = field(repr=False)
     """The headline of the result, and its table by kind of fault if it has one."""
     report: str = field(repr=False)
@@ -116,11 +116,13 @@ def make_result(
     """
     case, confirmation = objects["case"], objects.get("confirmation", {})
     counts = case.get("counts", {})
+    # A pass can have a shorter table, scope and list of notes for its report.
+    shown = {**case, **case.get("short", {})}
     if "counterexample" in objects:
         notes = (f"note: {note}" for note in case.get("notes", ()))
         lines = [objects["counterexample"]["text"], *notes]
     else:
-        lines = _describe(case)
+        lines = _describe(shown)
     order = case.get("schedule_file")
     parts = (
         diagnostics.strip(),
@@ -143,7 +145,7 @@ def make_result(
         counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
         live=case.get("live"),
         notes=tuple(case.get("notes", ())),
-        claim=_CONTROL_CHARACTER.sub("\ufffd", _claim(case)),
+        claim=_CONTROL_CHARACTER.sub("\ufffd", _claim(shown)),
         report=_CONTROL_CHARACTER.sub("\ufffd", "\n\n".join(filter(None, parts))),
         html_report=html_report,
     )

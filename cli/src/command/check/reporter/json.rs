@@ -63,7 +63,8 @@ impl Reporter for Json<'_> {
             }
         }
         if let Some(result) = report.result() {
-            self.output.json(&json::case(result))?;
+            let is_verbose = self.output.render_options.verbose;
+            self.output.json(&json::case(result, is_verbose))?;
         }
         if self.config.draw
             && let Some(object) = json::counterexample(report, &self.output.render_options)
