@@ -7,10 +7,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Guarantee;
 use crate::inconclusive::{IncompleteReason, SearchStage};
 use crate::note::Note;
+use crate::schedule::{Event, Schedule};
 use crate::verdict::{Exploration, Verdict, Violation};
+use crate::{Guarantee, Property};
 
 /// Why a search has left out some runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +115,15 @@ impl Leftover {
         leftover.hint(rest)
     }
 
+    /// Creates the leftover of a search that has ended in the middle of a run. `reason` is the text of its
+    /// verdict, and may have several lines.
+    pub fn stop(reason: &str) -> Leftover {
+        Leftover {
+            text: reason.to_owned(),
+            ..Leftover::new(LeftoverKind::Limit, "")
+        }
+    }
+
     /// Creates the leftover of a search in which a worker has shut down when it was told that it is
     /// idle.
     pub fn idle_stop() -> Leftover {
@@ -149,6 +159,34 @@ impl Leftover {
     #[must_use]
     pub fn notes(mut self, notes: impl IntoIterator<Item = Note>) -> Leftover {
         self.notes.extend(notes);
+        self
+    }
+
+    /// Adds the [run](Self::run) that consists of `events`, unless there are none. A report prints `heading`
+    /// above them.
+    #[must_use]
+    pub fn with_run(mut self, heading: &str, events: &[Event]) -> Leftover {
+        self.run = (!events.is_empty()).then(|| {
+            Box::new(Violation {
+                property: Property::Stuck,
+                detail: heading.to_owned(),
+                schedule: Schedule {
+                    events: events.to_vec(),
+                    ..Schedule::default()
+                },
+                relevant_events: Vec::new(),
+                output: Vec::new(),
+                stacks: Default::default(),
+                trace: None,
+                finding: None,
+                blame: Vec::new(),
+                symptoms: Vec::new(),
+                wrong_rows: Vec::new(),
+                answers: Vec::new(),
+                serial_answers: Vec::new(),
+                story: None,
+            })
+        });
         self
     }
 
@@ -190,9 +228,11 @@ impl Exploration {
         let Verdict::Incomplete(reason) = &self.verdict else {
             return None;
         };
-        let mut leftovers = self.leftovers.iter();
-        let cause = leftovers.find(|leftover| leftover.reason().as_ref() == Some(reason))?;
-        cause.run.as_deref()
+        let is_cause = |leftover: &&Leftover| {
+            let given = leftover.reason();
+            given.is_some_and(|given| given.cause() == reason.cause())
+        };
+        self.leftovers.iter().find(is_cause)?.run.as_deref()
     }
 
     /// Records what the search has left out, and weakens its result accordingly. A leftover that
@@ -317,6 +357,24 @@ mod tests {
         let found = conclude(Verdict::Holds, &[with_run.clone(), limit.clone()]);
         assert_eq!(found.stopped_run(), with_run.run.as_deref());
         let found = conclude(Verdict::Holds, &[limit, with_run]);
+        assert_eq!(found.stopped_run(), None);
+    }
+
+    #[test]
+    fn a_stop_keeps_its_run_however_far_the_search_has_come() {
+        const REASON: &str = "it hangs\nits output";
+        let step = Event {
+            choice: crate::schedule::Choice::Advance(1),
+            actor: "".into(),
+            step: None,
+            statement: None,
+            outcome: None,
+        };
+        let reason = IncompleteReason::Stopped(REASON.to_owned()).at(SearchStage::AfterRuns(3));
+        let mut found = Exploration::new(Verdict::Incomplete(reason), Scope::default());
+        found.leftovers = vec![Leftover::stop(REASON).with_run("heading", &[step])];
+        assert_eq!(found.stopped_run().unwrap().detail, "heading");
+        found.leftovers = vec![Leftover::stop(REASON).with_run("heading", &[])];
         assert_eq!(found.stopped_run(), None);
     }
 

@@ -126,7 +126,10 @@ impl SearchResult {
             _ => None,
         };
         let scope = scope(runner, results.options.orders);
+        let stop = runner.stop.take().filter(|_| limit.is_some());
         let mut exploration = results.conclude(runner, result, scope)?;
+        // The verdict already has the reason of the stop, and says how far the search has come.
+        exploration.leftovers.extend(stop);
         let stops_when_idle = !runner.told_idle.is_empty();
         exploration.add_leftovers(stops_when_idle.then(Leftover::idle_stop));
         let watch = runner.watch.as_ref();

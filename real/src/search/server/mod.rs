@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use rowlock_model::leftover::Leftover;
 use rowlock_oracle::Run;
 use rowlock_program::seed;
 use rowlock_program::sqlite::{StopLevel, StopRules};
@@ -35,7 +36,7 @@ use super::run::{
     Processes, Reach, RunPlan, RunRecord, Runner, SerialPlan, SerialRecord, distinct_orders,
     optional,
 };
-use crate::halt::{Discarded, Halt, Interrupt, Retry};
+use crate::halt::{Discarded, Halt, Interrupt, Retry, check_interrupt};
 use crate::proxy::database::Database;
 use crate::proxy::driver::{AGREEMENT_INTERVAL, Histories, Reuse};
 use crate::proxy::execution::{Execution, Policy};
@@ -67,6 +68,8 @@ pub(super) struct ServerRunner<'a> {
     /// The SQL of all concurrent runs since a worker was first told that it is idle. It is used to
     /// check that the worker has not exited too early.
     pub(super) statements: BTreeSet<Arc<str>>,
+    /// The reason and the steps of the latest run, if that could not be followed to its end.
+    pub(super) stop: Option<Leftover>,
     /// The largest number of steps in a concurrent run.
     longest_run: usize,
     /// Whether an earlier run, or the recorded test, may have changed the data. Once it is set,
@@ -104,6 +107,7 @@ impl<'a> ServerRunner<'a> {
             histories: Histories::default(),
             told_idle: BTreeSet::new(),
             statements: BTreeSet::new(),
+            stop: None,
             longest_run: 0,
             may_have_written: false,
             serial_runs: 0,
@@ -161,7 +165,19 @@ impl<'a> ServerRunner<'a> {
             _ => &mut unused,
         };
         let watch = self.watch.as_mut().filter(|watch| watch.is_warm());
-        let work = |run: &mut Execution<'_>| work(run, watch);
+        let stop = &mut self.stop;
+        *stop = None;
+        let work = |run: &mut Execution<'_>| {
+            let result = work(run, watch);
+            // The steps of a run do not explain a limit of the whole check, such as its budget.
+            if let Err(Halt::Limit(reason)) = &result
+                && check_interrupt(interrupt).is_ok()
+            {
+                let heading = "Rowlock stopped following the run after these steps";
+                *stop = Some(Leftover::stop(reason).with_run(heading, &run.events));
+            }
+            result
+        };
         self.database
             .execute(self.case, &self.rows, policy, histories, interrupt, work)
     }

@@ -72,6 +72,8 @@ pub(crate) struct Search<'a> {
     warm_ups: u32,
     /// The [leftovers](RunRecord::leftovers) of the latest run.
     run_leftovers: Vec<Leftover>,
+    /// The leftover of the first run that has left a job unfinished without a fault.
+    unfinished_job: Option<Leftover>,
 }
 
 impl<'a> Search<'a> {
@@ -92,6 +94,7 @@ impl<'a> Search<'a> {
             diverging_keys: BTreeSet::new(),
             warm_ups: 0,
             run_leftovers: Vec::new(),
+            unfinished_job: None,
         }
     }
 
@@ -276,13 +279,31 @@ impl<'a> Search<'a> {
         self.counts.waits += run.waits;
         self.parts.add_run(&run);
         self.unfolding.copies.add_run(&run);
+        let had_gap = self.activity.gap.is_some();
         self.activity.merge(run.activity);
         self.run_leftovers = run.leftovers;
         self.last_events = run.events;
         if !run.is_cut {
             self.add_path(run.path);
         }
+        self.keep_last_run(had_gap);
         Ok(found)
+    }
+
+    /// Adds the steps of the latest run to the leftovers that it has caused. `had_gap` says whether an earlier run
+    /// has caused the gap of the search.
+    fn keep_last_run(&mut self, had_gap: bool) {
+        const HEADING: &str = "Rowlock noticed this in a run with these steps";
+        let with_run = |leftover: Leftover| leftover.with_run(HEADING, &self.last_events);
+        if !had_gap {
+            self.activity.gap = self.activity.gap.take().map(with_run);
+        }
+        if self.unfinished_job.is_none() {
+            self.unfinished_job = self.parts.unfinished_without_fault().map(|text| {
+                let reason = format!("a job may be lost even without a fault, since {text}");
+                with_run(Leftover::new(LeftoverKind::Wakeups, &reason))
+            });
+        }
     }
 
     /// Returns a reason to treat a run as inconclusive if the tests use another kind of database,
@@ -362,10 +383,7 @@ impl<'a> Search<'a> {
             Some(Leftover::new(LeftoverKind::Unexercised, &reason))
         });
         let mut all = self.run_leftovers.clone();
-        all.extend(self.parts.unfinished_without_fault().map(|text| {
-            let reason = format!("a job may be lost even without a fault, since {text}");
-            Leftover::new(LeftoverKind::Wakeups, &reason)
-        }));
+        all.extend(self.unfinished_job.clone());
         all.extend(gap.map(|gap| gap.at(runs)));
         all
     }

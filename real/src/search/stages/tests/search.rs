@@ -253,6 +253,21 @@ fn a_leftover_of_one_run_or_of_the_programs_rules_out_holds() {
 }
 
 #[test]
+fn a_gap_shows_the_run_that_has_caused_it() {
+    let mut runner = twice(LOCKED_UPDATE);
+    runner.edit = |run, _| {
+        if run.path.is_lockstep {
+            run.activity
+                .add_gap(LeftoverKind::Uncontrolled, "the reason");
+            run.events[0].actor = "marked".into();
+        }
+    };
+    let found = runner.check();
+    let run = found.stopped_run().unwrap();
+    assert_eq!(&*run.schedule.events[0].actor, "marked");
+}
+
+#[test]
 fn a_leftover_that_restricts_the_scope_permits_holds() {
     let mut runner = twice(ATOMIC_UPDATE);
     runner.edit = |run, _| run.leftovers = vec![Leftover::idle_stop()];
