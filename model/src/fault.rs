@@ -249,8 +249,8 @@ impl RowRun {
 }
 
 /// The subject of a note in a [row](FaultRow). Most notes describe a reaction to the fault that
-/// violates no property, but that the author of a worker may not expect. The last two say why the
-/// result of the row is [unknown](FaultRow::is_unknown).
+/// violates no property, but that the author of a worker may not expect. The last four say why the
+/// result of the row is weaker, or [unknown](FaultRow::is_unknown).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RowNote {
@@ -269,6 +269,12 @@ pub enum RowNote {
     MissingCorePoints,
     /// An episode with the fault has reached the limit on its steps.
     EndlessEpisode,
+    /// A job was unfinished after a simulated day, and the budget was spent before there was evidence of its
+    /// loss. The [run](FaultRow::run) of the row has its story.
+    SuspectedLoss,
+    /// No commit has followed the handler of a job, and the budget was too small to show that no worker takes
+    /// the job again. That leaves the row without a fault unknown. In another row, a repetition would be excused.
+    UnacknowledgedJob,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -291,7 +297,8 @@ pub struct FaultRow {
     pub violated: Option<Property>,
     /// The first note on each subject.
     pub notes: BTreeMap<RowNote, String>,
-    /// A run with the result of this row. Such runs are kept only for an HTML report.
+    /// A run with the result of this row. Such runs are kept only for an HTML report, or for a
+    /// [suspected loss](Self::suspected_loss).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Box<RowRun>>,
 }
@@ -304,8 +311,18 @@ impl FaultRow {
 
     /// Returns whether the row has no violation, but its runs are too few for a pass.
     pub fn is_unknown(&self) -> bool {
-        let reasons = [RowNote::MissingCorePoints, RowNote::EndlessEpisode];
-        self.violated.is_none() && reasons.iter().any(|note| self.notes.contains_key(note))
+        let is_reason = |note: &RowNote| match note {
+            RowNote::MissingCorePoints | RowNote::EndlessEpisode | RowNote::SuspectedLoss => true,
+            RowNote::UnacknowledgedJob => self.fault.is_none(),
+            _ => false,
+        };
+        self.violated.is_none() && self.notes.keys().any(is_reason)
+    }
+
+    /// Returns the run in which a job [may have been lost](RowNote::SuspectedLoss), unless the row is violated.
+    pub fn suspected_loss(&self) -> Option<&RowRun> {
+        let is_suspected = self.is_unknown() && self.notes.contains_key(&RowNote::SuspectedLoss);
+        self.run.as_deref().filter(|_| is_suspected)
     }
 
     /// Returns whether the row rests only on a search that has left out later polls. Such a search
@@ -370,6 +387,7 @@ impl FaultTable {
                 && crashes.repetition.is_none()
         });
         row.may_miss_repetition()
+            || row.notes.contains_key(&RowNote::UnacknowledgedJob)
             || (has_missed_recovery && row.fault.is_some() && row.orders != Orders::All)
     }
 
@@ -392,6 +410,9 @@ impl FaultTable {
             }
             if let Some(repetition) = other.repetition {
                 row.add_repetition(repetition);
+            }
+            if row.repetition.is_some() || row.violated.is_some() {
+                row.notes.remove(&RowNote::UnacknowledgedJob);
             }
         }
     }

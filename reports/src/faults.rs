@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::brief;
 use crate::layout::{padding, pluralize, width, wrap};
+use crate::story;
 use crate::style::paint;
 use crate::terminal::{Remark, RenderOptions};
 
@@ -194,6 +195,13 @@ pub(crate) fn allowed_runs(table: &FaultTable, options: &RenderOptions) -> Vec<S
         ))
     };
     table.rows.iter().filter_map(render).collect()
+}
+
+/// Renders the story of each job that [may have been lost](FaultRow::suspected_loss), after an empty line.
+pub(crate) fn suspected_losses(table: &FaultTable, options: &RenderOptions) -> String {
+    let runs = table.rows.iter().filter_map(FaultRow::suspected_loss);
+    runs.flat_map(|run| ["\n".to_owned(), story::text(&run.story, options)])
+        .collect()
 }
 
 /// The table in the JSON output.

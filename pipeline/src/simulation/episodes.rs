@@ -139,7 +139,7 @@ impl<'a> Episodes<'a> {
     /// Returns the series with this number and extent, which may begin episodes for `steps` steps.
     fn series(&self, number: u32, extent: Extent, steps: u64, meter: &Meter) -> Series {
         let has_table = live::has_core_points(self.case);
-        Series {
+        let mut series = Series {
             seed: self.options.seed(self.case),
             number,
             fault: purpose(&self.case.bounds.faults(), number).0,
@@ -149,7 +149,15 @@ impl<'a> Episodes<'a> {
             episode_steps: has_table.then(|| episode_limit(meter.core_limit())),
             budget_left: meter.left_with_overdraft(),
             grace_steps: u64::from(has_table) * meter.overdraft(),
-        }
+            horizon_steps: meter.horizon_limit() + meter.overdraft(),
+        };
+        // The horizon gets the part of the extension that the limits of the series do not include.
+        series.horizon_steps -= if is_essential(series) {
+            meter.core_limit()
+        } else {
+            meter.total()
+        };
+        series
     }
 
     /// Returns the limits that `series` has if it is the next to run.
@@ -219,6 +227,10 @@ impl<'a> Episodes<'a> {
             starts: counts.map_or(0, |counts| counts.program_runs),
         });
         let profile = std::mem::take(&mut finished.profile);
+        if self.profile.has_new_horizon(&profile) {
+            // The series that run ahead would repeat that horizon, and so take other steps than on one thread.
+            self.second_thread.take();
+        }
         self.profile.adopt(series.fault, profile);
         self.finished.push(finished);
         // Otherwise the report with the verdict follows at once.
@@ -237,6 +249,9 @@ impl<'a> Episodes<'a> {
         };
         let start = || SecondThread::start(runner, self.case, &self.options, &meter.second_gauge);
         if let Some(thread) = self.second_thread.get_or_init(start) {
+            if self.are_decisive() {
+                thread.omit_shrinking();
+            }
             thread.offer(all.iter().map(|series| self.task(*series, meter)));
         }
     }
@@ -334,9 +349,10 @@ impl<'a> Episodes<'a> {
             if !self.may_continue() {
                 return false;
             }
-            if at == 0 && self.limits(*series, meter).all > 0 {
+            let needs_offer = at == 0 || self.second_thread.get().is_none();
+            if needs_offer && self.limits(*series, meter).all > 0 {
                 self.offer(
-                    &Vec::from_iter(pass[1..].iter().copied().chain(later)),
+                    &Vec::from_iter(pass[at + 1..].iter().copied().chain(later)),
                     meter,
                 );
             }
@@ -424,7 +440,13 @@ impl<'a> Episodes<'a> {
                 ));
             }
         }
-        if let Some((found, steps)) = attempt.found_mut().zip(sufficient)
+        if let Some((found, steps)) = attempt.found_mut().zip(profile.missing_horizon_steps()) {
+            let steps = deciding_budget(used, steps).to_string();
+            let note = Note::hint("to decide the unknown result, ");
+            found
+                .notes
+                .push(note.setting_to(Setting::Budget, &steps, ""));
+        } else if let Some((found, steps)) = attempt.found_mut().zip(sufficient)
             && (found.verdict.is_clean_sample()
                 || (self.case.has_contract() && found.verdict.violation().is_some()))
         {
@@ -448,6 +470,14 @@ impl<'a> Episodes<'a> {
         }
         attempt
     }
+}
+
+/// Estimates the budget that decides a row whose ten minutes with exact timers take `horizon_steps`, given that
+/// the check has ended after `used` steps. The other stages grow with the budget, but leave at least half of it.
+fn deciding_budget(used: u64, horizon_steps: u64) -> u64 {
+    (2 * horizon_steps)
+        .max(used + horizon_steps)
+        .next_multiple_of(10_000)
 }
 
 /// Estimates the budget with which the sweep reaches all points, if `budget` was too small for that.

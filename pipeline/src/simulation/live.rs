@@ -523,7 +523,8 @@ pub(super) fn combine(
             }
         }
         // A series that was cut short may have been about to lose a job, so its row must not pass.
-        if !decides || found.verdict.violation().is_some() {
+        let has_unknown_row = found.faults.rows.iter().any(FaultRow::is_unknown);
+        if !decides || found.verdict.violation().is_some() || has_unknown_row {
             table.add(std::mem::take(&mut found.faults));
         } else if series.is_sweep() {
             cut_short.push(series.fault);
@@ -536,9 +537,9 @@ pub(super) fn combine(
         is_decided |= decides;
     }
     let (mut found, conditions) = last.expect("a check has a series");
-    table
-        .rows
-        .retain(|row| row.violated.is_some() || !cut_short.contains(&row.fault));
+    table.rows.retain(|row| {
+        row.violated.is_some() || row.is_unknown() || !cut_short.contains(&row.fault)
+    });
     // A single series is not meant to fill the table.
     profile.add_coverage(
         &mut table,
@@ -723,6 +724,7 @@ pub(crate) mod tests {
             episode_steps: None,
             budget_left: 0,
             grace_steps: 0,
+            horizon_steps: 0,
         }
     }
 

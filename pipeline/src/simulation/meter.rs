@@ -18,6 +18,9 @@ pub(crate) struct Meter {
     pub(crate) budget: Budget,
     /// Whether the check continues beyond its budget until every row of its table has its core points.
     pub(super) is_extended: bool,
+    /// Whether the user has left the budget at its default. The check may then extend it in order to decide
+    /// whether a job is lost, even if it has no table.
+    pub(super) is_default: bool,
     pub(super) started: Instant,
     stages: RefCell<Vec<StageCost>>,
     /// An allowance that never runs out. What is missing from it is what the check has used.
@@ -34,6 +37,7 @@ impl Meter {
         Meter {
             budget,
             is_extended: false,
+            is_default: false,
             started: Instant::now(),
             stages: RefCell::default(),
             _all: (Allowance::extra(ENDLESS), gauge.attach()),
@@ -73,6 +77,12 @@ impl Meter {
         self.total() * if self.is_extended { EXTENSION } else { 1 }
     }
 
+    /// Returns the number of steps after which the workers no longer run with exact timers for a job that may be
+    /// lost, apart from the overdraft.
+    pub(super) fn horizon_limit(&self) -> u64 {
+        self.total() * if self.is_default { EXTENSION } else { 1 }
+    }
+
     /// Returns the number of steps by which the check may overdraw its budget.
     pub(super) fn overdraft(&self) -> u64 {
         with_overdraft(self.budget) - self.total()
@@ -103,7 +113,7 @@ impl Meter {
         self.stages.borrow().clone()
     }
 
-    fn total(&self) -> u64 {
+    pub(super) fn total(&self) -> u64 {
         self.budget.steps().unwrap_or(ENDLESS).min(ENDLESS)
     }
 }

@@ -62,7 +62,8 @@ pub(super) fn check(
         episodes: None,
         taken: Vec::new(),
     };
-    check.meter.is_extended = live::has_core_points(case) && options.has_default_budget(case);
+    check.meter.is_default = options.has_default_budget(case);
+    check.meter.is_extended = live::has_core_points(case) && check.meter.is_default;
     check.case.bounds = case.bounds.retaining(|kind| !kind.needs_episodes());
     if !check.needs_loading() {
         return check.run(on_progress);

@@ -87,7 +87,7 @@ fn workers_that_start_apart_compete_for_the_old_jobs() {
     check.budget(2_000).run().assert_fails("none: TWICE");
 }
 
-/// The first old job takes so long that the timers of its heartbeat fire late.
+/// The first old job takes more than ten minutes, so that the timers of its heartbeat fire late.
 #[test]
 fn a_late_heartbeat_in_a_backlog_is_no_violation() {
     async fn main(process: Process) -> Outcome {
@@ -96,7 +96,7 @@ fn a_late_heartbeat_in_a_backlog_is_no_violation() {
                      WHERE id = $1 AND id = 1 AND created < now() - interval '30 minutes'";
         loop {
             for job in ids(db, &lease("30 seconds", 1), &[]).await? {
-                for _ in 0..110 {
+                for _ in 0..620 {
                     if db.execute(renew, &[&job]).await?.count > 0 {
                         sleep(&process, 1.0).await;
                     } else {

@@ -9,6 +9,7 @@ mod check;
 mod core_points;
 mod evidence;
 mod family;
+mod horizons;
 mod plans;
 mod poller;
 mod producers;

@@ -149,12 +149,12 @@ pub fn before_fixes(
     }
     head.push_str(&remarks(report, options));
     let Some(violation) = report.violation() else {
-        let run = report.exploration().and_then(Exploration::stopped_run);
-        let run = run.filter(|_| is_drawn);
+        let found = report.exploration().filter(|_| is_drawn);
+        let stopped = found.and_then(Exploration::stopped_run);
+        let stopped = stopped.map(|run| format!("\n{}\n", brief::stopped::render(run, options)));
+        let suspected = found.map(|found| faults::suspected_losses(&found.faults, options));
         return Draft {
-            rest: run.map_or_else(String::new, |run| {
-                format!("\n{}\n", brief::stopped::render(run, options))
-            }),
+            rest: stopped.into_iter().chain(suspected).collect(),
             ..Draft::without_steps(head + "\n")
         };
     };

@@ -66,6 +66,7 @@ impl<'a> Table<'a> {
         // Another stage of the check may have changed the result since the run was chosen.
         let is_repeated = run.story.fate == Fate::Repeated;
         let fits = row.violated.is_some()
+            || row.suspected_loss().is_some()
             || (!row.is_unknown() && is_repeated == row.repetition.is_some());
         fits.then_some(Target::Own(run))
     }
@@ -149,6 +150,10 @@ impl<'a> Table<'a> {
                 "Counterexample",
                 format!("Violated {condition}: {property}"),
             ),
+            None if row.is_unknown() => (
+                "Undecided",
+                format!("A run {condition}, in which {job} may have been lost"),
+            ),
             None if is_example(row) => ("Example", format!("A run of {job} {condition}")),
             None => (
                 "Allowed",
@@ -167,7 +172,7 @@ impl<'a> Table<'a> {
                         @if let Some(variant) = &case.variant { " (" (variant) ")" }
                         " · " (overview::target(case))
                     }
-                    @if row.violated.is_some() {
+                    @if row.violated.is_some() || row.is_unknown() {
                         pre.failed { (run.detail) }
                     } @else if is_example(row) {
                         p {
@@ -193,7 +198,7 @@ impl<'a> Table<'a> {
 
 /// Returns whether the result of a row is a statement about all of its runs, which no single run can show.
 fn is_example(row: &FaultRow) -> bool {
-    row.violated.is_none() && row.repetition.is_none()
+    row.violated.is_none() && row.repetition.is_none() && !row.is_unknown()
 }
 
 /// Returns the class that selects the color of a result.

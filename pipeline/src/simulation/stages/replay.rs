@@ -46,7 +46,10 @@ impl Check<'_> {
             );
         }
         // The episode that has found the violation may have overdrawn the budget.
-        let allowance = Allowance::part(self.meter.left_with_overdraft());
+        let allowance = Allowance::part(match saved.finder {
+            Finder::Episodes { .. } => self.meter.horizon_limit() + 2 * self.meter.overdraft(),
+            _ => self.meter.left_with_overdraft(),
+        });
         let mut attempt = match &saved.finder {
             Finder::Search {
                 wakeups,

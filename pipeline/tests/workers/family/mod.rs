@@ -11,6 +11,11 @@ const SCHEMA: &str = include_str!("../../../../benches/workers/family/schema.sql
 /// acknowledgment, whereas a worker that shuts down finishes its job first.
 const WITH_LEASES: &str = "none: once; delay, crash, drop, kill, outage: twice; shutdown: once";
 
+/// The table of a busy queue with heartbeats. A shutdown kills its worker before the end of the handler, which
+/// repeats no job, but the default budget does not reach all points.
+const WITH_HEARTBEATS: &str =
+    "none: once; delay, crash, drop, kill, outage: twice; shutdown: once so far";
+
 /// The table of a queue with locks, which no delay can make expire.
 const WITH_LOCKS: &str = "none, delay: once; crash, drop, kill, outage: twice; shutdown: once";
 
@@ -237,7 +242,7 @@ mod designs {
             .check()
             .run()
             .assert_is_short()
-            .assert_passes("none: once; delay, crash, drop, kill, outage, shutdown: twice")
+            .assert_passes(WITH_HEARTBEATS)
             .assert_says("was still running 30 s after SIGTERM")
             .assert_says("faults at only")
             .assert_says_if_verbose("the budget was too small for a fault at every point");
@@ -406,7 +411,7 @@ mod known_misses {
     #[test]
     fn reaper_in_two_steps() {
         let report = THREADS.with(Bug::ReaperInTwoSteps).run();
-        report.assert_passes("none: once; delay, crash, drop, kill, outage, shutdown: twice");
+        report.assert_passes(WITH_HEARTBEATS);
     }
 
     /// At READ COMMITTED, two workers both count one running job, and both claim another. The right result

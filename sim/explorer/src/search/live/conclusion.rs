@@ -3,18 +3,20 @@
 
 use rowlock_engine::interrupt;
 use rowlock_model::Dialect;
-use rowlock_model::fault::FaultKind;
+use rowlock_model::fault::{FaultKind, RowNote, RowRun};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::LiveCounts;
 use rowlock_model::note::{Note, Setting};
-use rowlock_model::verdict::{Exploration, Limits, Verdict};
+use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 use rowlock_model::work::Allowance;
 
+use super::history::{Ending, Record};
 use super::judge::{Control, Tally, Unknown};
 use super::runner::Runner;
-use super::series::{Gaps, Halt, SavedEpisodes, SeriesRun, WorkerProfile};
+use super::series::{Failure, Gaps, Halt, SavedEpisodes, SeriesRun, WorkerProfile};
 use super::simulator::{Simulator, Statements};
 use super::story::{self, StalledWorker};
+use super::time::{HORIZON, duration};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::program::LiveProgram;
@@ -41,6 +43,7 @@ pub(crate) fn conclude(
     // The runs of the shrinker must not count.
     let mut tally = std::mem::take(&mut run.judge.tally);
     run.judge.tally.handlers.clone_from(&tally.handlers);
+    profile.add_dormant_states(&run.judge.dormant_states);
     let statements = std::mem::take(&mut run.runner.statements);
     let has_violation = matches!(halt, Some(Halt::Failed(_)));
     let mut notes = notes(&mut run, &tally, has_violation);
@@ -69,13 +72,7 @@ pub(crate) fn conclude(
             }
             let finding = &*failure.finding;
             tally.add_violation(finding);
-            let mut violation = run.runner.replay(&failure.steps, finding.excused_jobs)?;
-            let exploration = &mut *run.runner.exploration;
-            if exploration.records_traces {
-                let steps = [&failure.steps[..], &failure.later_steps].concat();
-                let faults = story::lasting_faults(run.judge.roster(), &failure.history);
-                exploration.add_story(&mut violation, Steps::Choices(&steps), &faults);
-            }
+            let violation = replay_with_story(&mut run, &failure)?;
             let episode = tally.counts.episodes;
             let (remarks, stall) = story::tell(
                 run.judge.roster(),
@@ -90,6 +87,9 @@ pub(crate) fn conclude(
         }
         Some(Halt::Stopped(reason)) => Verdict::stopped(reason),
         Some(Halt::Unknown(reason)) if reason.is_unfinished() => {
+            if let Unknown::SuspectedLoss(_) = reason {
+                add_suspected_loss(&mut run, &mut tally, profile)?;
+            }
             Verdict::stopped(unfinished_text(&reason, limits))
         }
         None | Some(Halt::Unknown(_)) => match invalid_sql {
@@ -121,6 +121,51 @@ pub(crate) fn conclude(
     })
 }
 
+/// Takes the steps of `failure` again, and returns their violation with the story of its job.
+fn replay_with_story(
+    run: &mut SeriesRun<'_, Simulator<'_>>,
+    failure: &Failure,
+) -> Result<Violation, ExploreError> {
+    let mut violation = run
+        .runner
+        .replay(&failure.steps, failure.finding.excused_jobs)?;
+    let exploration = &mut *run.runner.exploration;
+    if exploration.records_traces {
+        let steps = [&failure.steps[..], &failure.later_steps].concat();
+        let faults = story::lasting_faults(run.judge.roster(), &failure.history);
+        exploration.add_story(&mut violation, Steps::Choices(&steps), &faults);
+    }
+    Ok(violation)
+}
+
+/// Makes the row of the current run unknown, and gives it the story of the job that is [suspected to be
+/// lost](Unknown::SuspectedLoss) in that run.
+fn add_suspected_loss(
+    run: &mut SeriesRun<'_, Simulator<'_>>,
+    tally: &mut Tally,
+    profile: &WorkerProfile,
+) -> Result<(), ExploreError> {
+    let (end, summary) = run.judge.history().latest();
+    let Record::Ended(Ending::Lost(lost)) = &end.record else {
+        return Ok(());
+    };
+    profile.note_missing_horizon(summary.episode.horizon.unwrap_or_default());
+    let finding = run.judge.finding_of_loss(lost, end.micros);
+    let failure = run.failure(finding);
+    let violation = replay_with_story(run, &failure)?;
+    let fault = failure.finding.fault;
+    let text = format!(
+        "{} within {}; some workers recover a job only after more polls",
+        violation.detail,
+        story::wait_text(&failure.history).unwrap_or_default()
+    );
+    tally.count_episode(fault);
+    let row = tally.faults.row(fault);
+    row.add_note(RowNote::SuspectedLoss, text);
+    row.run = RowRun::of(&violation).map(Box::new);
+    Ok(())
+}
+
 /// Returns the verdict of a series without a violation, of whose `begun` episodes `counted` have passed.
 fn sample_verdict(gaps: &Gaps, counted: u64, begun: u64) -> Verdict {
     // A job in doubt is no sign of late timers, so a higher maximum delay would not help.
@@ -149,6 +194,17 @@ fn unfinished_text(reason: &Unknown, limits: &Limits) -> String {
         Unknown::Unfinished(property) => format!(
             "the budget has run out while `{property}` was not yet satisfied, so a job may \
              have been lost; raise the budget to find out"
+        ),
+        Unknown::SuspectedLoss(property) => format!(
+            "a job may have been lost: `{property}` was still not satisfied after a simulated day, \
+             and the budget has run out before the workers had run for {} with exact timers",
+            duration(HORIZON)
+        ),
+        Unknown::DoubtfulRecovery(kind) => format!(
+            "a job may be stuck after {}: it went on only after Rowlock had delayed \
+             the workers' periodic writes, such as heartbeats; check that your queue also \
+             takes a job back from a worker that is alive, and then remove `{kind}` from the faults",
+            kind.with_article()
         ),
         Unknown::Blocked => "the SQL or command that adds a job does not finish; check whether it \
                              waits for a lock, or never commits the job"
@@ -216,6 +272,15 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
         return notes;
     }
     notes.append(&mut run.gaps.backlog_notes);
+    notes.extend(run.gaps.horizon.map(|horizon| {
+        let text = format!(
+            "a handled job stays in the database unchanged, and no worker took it again in the skipped \
+             time or in a further {}; {}",
+            horizon.text(),
+            story::HORIZON_ASSUMPTION
+        );
+        Note::assumption(text).in_background()
+    }));
     if run.series.is_sweep() && run.judge.roster().has_contract {
         notes.extend(tally.unsignaled_handler_note());
     }

@@ -179,7 +179,12 @@ impl Explorer {
         let mut counterexample = None;
         let mut found = self.run_limited(|exploration, limits| {
             let bounds = exploration.bounds.clone();
-            let simulator = Simulator::new(exploration, limits.depth as usize, series.grace_steps);
+            let simulator = Simulator::new(
+                exploration,
+                limits.depth as usize,
+                series.grace_steps,
+                series.horizon_steps,
+            );
             let judge = Judge::new(simulator.roster(), bounds);
             let progress = &mut |report: &Progress| progress(report);
             let mut run = SeriesRun::new(series, simulator, judge, profile, progress);

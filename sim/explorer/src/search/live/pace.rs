@@ -5,6 +5,10 @@
 //! *progress* (a new job, a fault or a new event), the later they fire. A worker that polls every
 //! second then gets through a simulated day in about sixty polls.
 //!
+//! Timers are *exact* in two periods. The first is while a job of a queue is *in flight*, from its claim until it
+//! is handled or a fault strikes its worker, because a late timer could let its lease expire. The second is the
+//! [horizon](Horizon), which follows a skipped day if a job may be lost, or may still be repeated.
+//!
 //! After the last progress, an episode *settles*: the workers keep running for a while, in case
 //! they still have something to do.
 //!
@@ -13,31 +17,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::ErrorClass;
 use rowlock_model::fault::FaultKind;
 
 use super::history::{
-    Ending, Entry, EventRole, JobRows, LostJob, Position, REPETITIONS_MAX, Record, Summary, Writer,
+    Ending, Entry, EventRole, Horizon, LossEvidence, LostJob, Position, REPETITIONS_MAX, Record,
+    Summary,
 };
 use super::judge::Judge;
 use super::plan::{Action, Order, PlaceKind, Plan, Punctuality};
 use super::time::{
-    HOUR, LEAST_LATENESS, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, allowed_lateness,
+    HORIZON, HOUR, LEAST_LATENESS, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, allowed_lateness,
 };
 
-/// The simulated time without a new job, fault or event after which an unfinished job is considered
-/// lost.
+/// The simulated time without a new job, fault or event after which an unfinished job is suspected to be lost.
 pub(crate) const LOST_AFTER: i64 = 24 * HOUR;
-
-/// The number of further steps, with timers that fire on time, that the workers get before a job is
-/// reported as lost. Until then, timers were fired late to save steps. That is unfair to a worker
-/// that acts only on every n-th poll, or whose job consists of many sleeps.
-pub(crate) const PUNCTUAL_STEPS: usize = 1_000;
-
-/// The number of steps by which each restart of a worker reduces the `PUNCTUAL_STEPS` that remain
-/// before a job is reported as lost. Starting a program takes about as much real time as this many
-/// steps.
-const START_STEPS: usize = 200;
 
 /// How late timers fire when nothing happens, as pairs of a threshold and a divisor. Once the time
 /// without progress exceeds a threshold, timers are late by that time divided by the divisor: by a
@@ -76,10 +69,9 @@ const LONG_SETTLING_STEPS_MAX: usize = 800;
 /// episode, because some workers report new events forever. The first report of a handled job always does.
 const SETTLING_EVENTS_MAX: u32 = 32;
 
-/// The number of steps without progress for which timers fire on time while a worker handles a job
-/// that no fault has affected, if the contract of a job queue is checked. A late heartbeat could
-/// otherwise let the job's lease expire. The same applies to programs that run once.
-const HANDLING_STEPS: usize = 200;
+/// The number of steps without progress for which the timers of programs that run once fire on time. A wait for
+/// a late repetition likewise stays within the maximum delay for this many steps.
+const FIRST_QUIET_STEPS: usize = 200;
 
 /// The factor by which the intervals grow at which a program is started again if it keeps exiting
 /// without finding work. A start costs far more than a poll.
@@ -160,30 +152,34 @@ struct EpisodePace {
     last_change: Option<Position>,
     /// Whether a worker has reported an event or changed rows.
     has_worked: bool,
-    /// The rows of the episode's jobs.
-    job_rows: JobRows,
-    /// The workers that may be handling a job. Each has changed the row of an unfinished job, and has
-    /// neither ended nor met a fault since.
-    holders: BTreeSet<usize>,
+    /// The time for which timers have been exact because of a job in flight, since a job was last handled or a
+    /// fault has struck.
+    flight_micros: i64,
+    /// The number of steps that the workers have taken with exact timers.
+    exact_steps: usize,
+    /// The steps of the run at the last wait, if that wait had exact timers.
+    exact_from: Option<usize>,
+    /// The workers that have sent a request or reported an event since the last wait.
+    active: BTreeSet<usize>,
+    horizon: Option<OngoingHorizon>,
 }
 
-impl EpisodePace {
-    fn follow_holders(&mut self, entry: &Entry) {
-        let has_changed_job = self.job_rows.observe(entry);
-        match &entry.record {
-            Record::Changed {
-                writer: Writer::Worker(worker),
-                ..
-            } if has_changed_job => drop(self.holders.insert(*worker)),
-            // Another error, such as a serialization failure, may be that of a thread which has no job.
-            Record::Error { worker, error, .. } if error.class == ErrorClass::ConnectionLost => {
-                self.holders.remove(worker);
-            }
-            Record::FaultBegan { worker, .. }
-            | Record::Disconnected { worker, .. }
-            | Record::Exited { worker, .. } => drop(self.holders.remove(worker)),
-            Record::Unmet(None) => self.holders.clear(),
-            _ => {}
+/// A horizon through which the workers are running.
+#[derive(Debug)]
+struct OngoingHorizon {
+    so_far: Horizon,
+    /// The steps of the run and the spent steps of the budget at its beginning.
+    from: (usize, u64),
+    /// The job that may be lost, or `None` if the horizon is to show whether a handled job is repeated.
+    suspect: Option<LostJob>,
+}
+
+impl OngoingHorizon {
+    fn begin(situation: &Situation) -> OngoingHorizon {
+        OngoingHorizon {
+            so_far: Horizon::default(),
+            from: (situation.steps, situation.spent),
+            suspect: None,
         }
     }
 }
@@ -206,13 +202,10 @@ struct Lull {
     writers: BTreeSet<(u64, Option<u64>)>,
     /// How many jumps of the clock the server's timeouts have ended, by the digest of the statement before them.
     timeouts: BTreeMap<Option<u64>, u32>,
-    /// The time at which each worker first [held](EpisodePace::holders) a job.
+    /// The time at which each worker first held an unfinished job.
     first_claims: BTreeMap<usize, i64>,
     /// Whether one of `writers` has committed changes more than once, as a heartbeat does.
     has_periodic_write: bool,
-    /// The number of steps at which the unfinished job is reported as lost. It is set once a
-    /// simulated day has passed.
-    gives_up_at: Option<usize>,
 }
 
 /// Returns by how much the next timer of a process fires late. `quiet` is the time
@@ -240,13 +233,36 @@ fn full_hour(time: i64) -> i64 {
     time + (MARGIN - time).rem_euclid(HOUR)
 }
 
+/// Iterates over those of `timers` for which the clock may advance from the time `now`.
+///
+/// A timer that is more than two days away is treated as an endless wait. One that is already due cannot fire at
+/// present, so advancing the clock does not help it.
+fn pending(timers: &[(usize, i64)], now: i64) -> impl Iterator<Item = (usize, i64)> {
+    let timers = timers.iter().copied();
+    timers.filter(move |(_, due)| (1..=2 * LOST_AFTER).contains(&(due - now)))
+}
+
+/// Like [`Pace::next_timers`], for exact timers. At least `gap` passes. Workers that poll without sleeping have no
+/// timer to wait for, and get one round of steps each second.
+fn next_exact_timer(
+    situation: &Situation,
+    timers: &[(usize, i64)],
+    gap: i64,
+) -> Option<(i64, i64)> {
+    let now = situation.now;
+    let times = pending(timers, now).map(|(_, due)| due);
+    let first = times
+        .chain(situation.is_busy.then_some(now + SECOND))
+        .min()?;
+    Some((first, first.max(now + gap)))
+}
+
 impl Pace {
     /// Follows an entry, which `summary` already includes.
     pub(crate) fn observe(&mut self, entry: &Entry, summary: &Summary) {
         let now = entry.micros;
-        self.episode.follow_holders(entry);
-        for worker in &self.episode.holders {
-            self.lull.first_claims.entry(*worker).or_insert(now);
+        for worker in summary.progress.holders() {
+            self.lull.first_claims.entry(worker).or_insert(now);
         }
         match &entry.record {
             Record::Began(_) => {
@@ -261,8 +277,15 @@ impl Pace {
             Record::Acted(Action::Start(_)) if !summary.plan().runs_once => {
                 self.note_disturbance(now);
             }
-            Record::Event { line, role, .. } => {
+            Record::Statement { worker, .. } | Record::Error { worker, .. } => {
+                self.episode.active.insert(*worker);
+            }
+            Record::Event {
+                worker, line, role, ..
+            } => {
+                self.episode.active.insert(*worker);
                 if *role == EventRole::Handled {
+                    self.episode.flight_micros = 0;
                     self.settle_anew(now);
                 }
                 self.note_event(now, summary.count_of(line));
@@ -278,19 +301,20 @@ impl Pace {
             Record::SilentTimer { worker } => {
                 *self.lull.silent_timers.entry(*worker).or_default() += 1;
             }
-            Record::Exited {
-                will_restart: true, ..
-            } => {
-                if let Some(steps) = &mut self.lull.gives_up_at {
-                    *steps = steps.saturating_sub(START_STEPS);
-                }
+            Record::Unmet(unmet) => {
+                self.lull.quiet_from = None;
+                let horizon = &mut self.episode.horizon;
+                horizon.take_if(|it| it.suspect.is_some() != unmet.is_some());
             }
-            Record::Unmet(_) => self.lull.quiet_from = None,
+            Record::Horizon(_) => self.episode.horizon = None,
             _ => {}
         }
     }
 
     fn note_progress(&mut self, now: i64) {
+        // A job that may be lost gets another day. Events do not prolong the horizon of a handled job, because
+        // some workers report new ones forever.
+        self.episode.horizon.take_if(|it| it.suspect.is_some());
         self.lull = Lull {
             since: now,
             ..Lull::default()
@@ -299,6 +323,7 @@ impl Pace {
 
     /// Records that a job has arrived, or that a fault has started or ended.
     fn note_disturbance(&mut self, now: i64) {
+        self.episode.flight_micros = 0;
         self.note_progress(now);
         self.settle_anew(now);
     }
@@ -329,10 +354,28 @@ impl Pace {
         self.is_punctual |= summary.plan().is_punctual() && summary.episode.is_handling;
     }
 
-    /// Returns whether a job is waiting to be recovered after a fault.
-    pub(crate) fn awaits_recovery(summary: &Summary) -> bool {
+    /// Returns the number of steps that the episode has taken with exact timers. The length of those periods is
+    /// limited in simulated time, so they do not count toward the limit on the steps of an episode.
+    pub(crate) fn exact_steps(&self) -> usize {
+        self.episode.exact_steps
+    }
+
+    /// Returns how much of the current horizon has passed, if the workers are running through one.
+    pub(crate) fn horizon(&self) -> Option<Horizon> {
+        self.episode.horizon.as_ref().map(|it| it.so_far)
+    }
+
+    /// Returns the job whose loss the current horizon is to decide.
+    pub(crate) fn suspect(&self) -> Option<&LostJob> {
+        self.episode.horizon.as_ref()?.suspect.as_ref()
+    }
+
+    /// Returns whether a job is waiting to be recovered after a fault, while timers may be late.
+    pub(crate) fn awaits_recovery(&self, summary: &Summary) -> bool {
         let mut faults = summary.own_faults().iter();
-        summary.episode.unmet.is_some() && faults.any(|injected| !injected.fault.is_delay())
+        summary.episode.unmet.is_some()
+            && (self.episode.horizon.is_none() || self.lull.is_late)
+            && faults.any(|injected| !injected.fault.is_delay())
     }
 
     /// Returns whether a step must let the other steps go first while a job [awaits its
@@ -391,10 +434,15 @@ impl Pace {
         }
         let quiet_steps = situation.steps - quiet_from.steps;
         let quiet = self.quiet_time(summary, now, quiet_steps);
+        let is_silent = self.count_round(situation);
+        let least_gap = self
+            .exact_gap(judge)
+            .map(|gap| if is_silent { gap } else { 0 });
+        let is_in_horizon = self.episode.horizon.is_some();
         let allowed = self.lateness_max(judge, situation, quiet_steps);
         // A hurried handler would outlast its lease. A new write may be the first step of a recovery, whose
         // other steps should follow soon.
-        let is_idle = self.episode.holders.is_empty() && !has_new_writer;
+        let is_idle = summary.progress.holders().next().is_none() && !has_new_writer;
         let hurry = if summary.plan().timers.is_hurried && quiet > 0 && is_idle {
             self.hurried_lateness(summary, situation)
         } else {
@@ -402,7 +450,10 @@ impl Pace {
         };
         let least = lateness(quiet, 0).max(hurry);
         let jump = |timers: &[(usize, i64)]| {
-            let timer = self.next_timers(situation, timers, summary.plan(), least, allowed);
+            let timer = match least_gap {
+                Some(gap) => next_exact_timer(situation, timers, gap),
+                None => self.next_timers(situation, timers, summary.plan(), least, allowed),
+            };
             let target = timer.map(|(_, at)| at);
             (timer, target.into_iter().chain(situation.scheduled).min())
         };
@@ -429,7 +480,51 @@ impl Pace {
         };
         let late = timer.map_or(0, |(first, _)| until - first);
         self.lull.is_late = least.min(late) > LEAST_LATENESS;
+        let episode = &mut self.episode;
+        episode.exact_from = least_gap.map(|_| situation.steps);
+        if least_gap.is_some() && summary.progress.has_job_in_flight() {
+            episode.flight_micros += until - now;
+        }
+        // The wait with which a horizon begins was planned with late timers.
+        if let Some(horizon) = episode.horizon.as_mut().filter(|_| is_in_horizon) {
+            horizon.so_far.micros += until - now;
+        }
         Next::Wait { until, late }
+    }
+
+    /// Counts the steps and the polls since the last wait. Returns whether no worker has done anything in them.
+    fn count_round(&mut self, situation: &Situation) -> bool {
+        let episode = &mut self.episode;
+        let polls = std::mem::take(&mut episode.active).len();
+        let exact_from = episode.exact_from.take();
+        episode.exact_steps += exact_from.map_or(0, |steps| situation.steps - steps);
+        if let Some(OngoingHorizon { so_far, from, .. }) = &mut episode.horizon {
+            so_far.polls += polls as u64;
+            so_far.steps = (situation.steps - from.0) as u64;
+            so_far.cost = situation.spent - from.1;
+        }
+        polls == 0
+    }
+
+    /// Returns whether a job is in flight, and timers have not been exact for that reason for too long.
+    fn awaits_handler(&self, summary: &Summary) -> bool {
+        summary.progress.has_job_in_flight() && self.episode.flight_micros < HORIZON
+    }
+
+    /// Returns `None` unless the next timers are exact. Otherwise it returns the least time that passes after timers
+    /// which have had no effect. Some event loops have such a timer that fires a hundred times a second.
+    fn exact_gap(&self, judge: &Judge) -> Option<i64> {
+        let summary = judge.summary();
+        let timers = summary.plan().timers;
+        let protects_job = judge.roster().has_contract
+            && self.awaits_handler(summary)
+            && summary.ongoing(FaultKind::Delay).is_none();
+        match timers.punctuality {
+            _ if self.episode.horizon.is_some() => Some(LEAST_LATENESS),
+            Punctuality::Late => None,
+            Punctuality::Exact => protects_job.then_some(0),
+            Punctuality::Usual | Punctuality::Punctual => protects_job.then_some(timers.tolerance),
+        }
     }
 
     /// Returns by how much [hurried](super::plan::Timers::is_hurried) timers fire late. They do not carry the
@@ -459,7 +554,7 @@ impl Pace {
             && !is_unmet
             && !has_delay
             && summary.ongoing(FaultKind::Outage).is_none();
-        if self.lull.gives_up_at.is_some() || is_retrying {
+        if is_retrying {
             0
         } else if is_done {
             (now - self.lull.since) * HASTE
@@ -490,19 +585,21 @@ impl Pace {
             return target.filter(|_| !has_waited).ok_or(Ending::Blocked);
         }
         if let Some(property) = summary.unmet_condition() {
-            let gives_up_at = &mut self.lull.gives_up_at;
-            if has_waited {
-                gives_up_at.get_or_insert(situation.steps + PUNCTUAL_STEPS);
-            }
-            let has_hope = gives_up_at.is_none_or(|at| situation.steps < at);
             let change = self.episode.last_change;
             let change = change.filter(|at| at.steps > quiet_from.steps);
-            return target.filter(|_| has_hope).ok_or_else(|| {
-                Ending::Lost(LostJob {
-                    property: property.clone(),
-                    since: change.unwrap_or(quiet_from),
-                })
-            });
+            let lost = LostJob {
+                property: property.clone(),
+                since: change.unwrap_or(quiet_from),
+                evidence: None,
+            };
+            return match target {
+                Some(target) if !has_waited => Ok(target),
+                Some(target) => self.await_evidence(judge, situation, lost).map(|()| target),
+                None => Err(Ending::Lost(LostJob {
+                    evidence: Some(LossEvidence::NoTimer),
+                    ..lost
+                })),
+            };
         }
         let plan = summary.plan();
         let awaits_listener = plan.settling.awaits_listeners && summary.doubts.awaits_listener();
@@ -510,11 +607,68 @@ impl Pace {
         let is_long_quiet = self.is_long_quiet(plan, situation.steps - quiet_from.steps);
         let since = self.episode.settling_since;
         let idle = target.map(|at| at - since);
-        let target = target.filter(|at| !is_long_quiet && *at <= since + settling);
+        let is_settling = |at: i64| !is_long_quiet && at <= since + settling;
+        let target = target.filter(|at| {
+            (self.episode.horizon.is_none() && is_settling(*at))
+                || self.awaits_repetition(judge, situation)
+        });
         target.ok_or_else(|| Ending::Settled {
             idle,
             listener_wait: awaits_listener.then(|| idle.unwrap_or(settling).min(LONG_SETTLING)),
         })
+    }
+
+    /// Begins or continues the horizon for a job that is still unfinished after a day.
+    ///
+    /// # Errors
+    /// Returns the ending if the judge needs no further steps to decide about `lost`.
+    fn await_evidence(
+        &mut self,
+        judge: &Judge,
+        situation: &Situation,
+        lost: LostJob,
+    ) -> Result<(), Ending> {
+        // A worker may have taken the job just before the end of the horizon.
+        let may_end = !self.awaits_handler(judge.summary());
+        let horizon = &mut self.episode.horizon;
+        let horizon = horizon.get_or_insert_with(|| OngoingHorizon::begin(situation));
+        let evidence = judge.evidence_of_loss(horizon.so_far);
+        let is_moot = horizon.so_far.has_enough_steps() && judge.discards_loss(lost.since);
+        if may_end && (evidence.is_some() || is_moot) {
+            return Err(Ending::Lost(LostJob { evidence, ..lost }));
+        }
+        horizon.suspect = Some(lost);
+        Ok(())
+    }
+
+    /// Returns whether the workers, which have settled, must continue through a horizon because they may take an
+    /// unacknowledged job again. This begins the horizon if necessary.
+    fn awaits_repetition(&mut self, judge: &Judge, situation: &Situation) -> bool {
+        let summary = judge.summary();
+        let Some(steps_max) = summary.plan().settling.horizon_steps_max else {
+            return false;
+        };
+        // The write of a reaper looks like an acknowledgment, so only a repetition ends the horizon early.
+        match self.horizon() {
+            _ if judge.first_repetition().is_some() => false,
+            Some(horizon) if horizon.has_enough_steps() => {
+                !horizon.is_complete() && horizon.whole_cost() <= steps_max
+            }
+            Some(_) => true,
+            None if summary.progress.unacknowledged_states().is_empty() => false,
+            None if self.is_too_costly(summary.plan(), situation) => false,
+            None => {
+                self.episode.horizon = Some(OngoingHorizon::begin(situation));
+                true
+            }
+        }
+    }
+
+    /// Returns whether the wait at the end of the episode has used all the steps of the budget that it may use.
+    fn is_too_costly(&self, plan: &Plan, situation: &Situation) -> bool {
+        let limits = self.episode.settling_from.zip(plan.settling.steps_max);
+        !plan.is_punctual()
+            && limits.is_some_and(|((_, spent), limit)| situation.spent - spent > limit)
     }
 
     /// Returns for how long the workers keep running once the end conditions are met.
@@ -536,15 +690,10 @@ impl Pace {
             LONG_SETTLING_STEPS_MAX
         };
         let from = &mut self.episode.settling_from;
-        let (first_step, spent) = *from.get_or_insert((situation.steps, situation.spent));
+        let (first_step, _) = *from.get_or_insert((situation.steps, situation.spent));
         let is_too_long = situation.steps - first_step > steps_max + self.punctual_steps(plan);
-        let is_too_costly = !plan.is_punctual()
-            && plan
-                .settling
-                .steps_max
-                .is_some_and(|limit| situation.spent - spent > limit);
         let is_shown = plan.settling.ends_at_repetition && judge.first_repetition().is_some();
-        if is_too_long || is_too_costly || is_shown {
+        if is_too_long || self.is_too_costly(plan, situation) || is_shown {
             settling.min(SETTLING)
         } else {
             settling
@@ -576,19 +725,16 @@ impl Pace {
         let awaits_repetition = has_contract
             && !is_unmet
             && plan.settling.micros > LONG_SETTLING
-            && quiet_steps > HANDLING_STEPS;
+            && quiet_steps > FIRST_QUIET_STEPS;
         match plan.timers.punctuality {
             Punctuality::Late => return HOUR,
             Punctuality::Exact if is_handling => return 0,
             Punctuality::Usual | Punctuality::Punctual | Punctuality::Exact => {}
         }
         // The search lets the timers of such programs fire on time, and both stages must agree.
-        if plan.runs_once && quiet_steps < HANDLING_STEPS {
+        if plan.runs_once && quiet_steps < FIRST_QUIET_STEPS {
             0
-        } else if quiet_steps < self.punctual_steps(plan)
-            || situation.needs_punctual_timers
-            || (is_handling && quiet_steps < HANDLING_STEPS)
-        {
+        } else if quiet_steps < self.punctual_steps(plan) || situation.needs_punctual_timers {
             plan.timers.tolerance
         } else if summary.ongoing(FaultKind::Delay).is_none() && (awaits_job || awaits_repetition) {
             allowed.max(HOUR)
@@ -614,10 +760,7 @@ impl Pace {
         allowed: i64,
     ) -> Option<(i64, i64)> {
         let Situation { now, is_busy, .. } = *situation;
-        let mut timers = timers.to_vec();
-        // A timer that is more than two days away is treated as an endless wait. One that is
-        // already due cannot fire at present, so advancing the clock does not help it.
-        timers.retain(|(_, due)| (1..=2 * LOST_AFTER).contains(&(due - now)));
+        let mut timers = Vec::from_iter(pending(timers, now));
         timers.extend(is_busy.then_some((0, now + MILLISECOND)));
         let first = timers.iter().map(|(_, due)| *due).min()?;
         let late = |(process, due): &(usize, i64)| {

@@ -81,7 +81,7 @@ pub(crate) struct Timers {
 pub(crate) enum Punctuality {
     /// A timer may always be up to an hour late, whatever the bounds allow.
     Late,
-    /// Timers are on time during the first steps of a job that no fault has affected.
+    /// Timers are exact while a job is [in flight](super::pace).
     Usual,
     /// Timers are on time for as long as that is affordable, even if all jobs seem done. In the first
     /// such episode of a run, this begins when a worker writes or reports an event.
@@ -104,6 +104,10 @@ pub(crate) struct Settling {
     pub(crate) ends_at_repetition: bool,
     /// Whether the wait is extended for a worker that has not repeated its `LISTEN`.
     pub(crate) awaits_listeners: bool,
+    /// If this is set, the wait ends with a [horizon](super::history::Horizon) if a handled job has not been
+    /// acknowledged. The horizon is given up once it is seen to need more than this many steps of the budget.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) horizon_steps_max: Option<u64>,
 }
 
 /// An action, and the trigger at which it is performed.
@@ -580,6 +584,7 @@ impl Plan {
                 steps_max: None,
                 ends_at_repetition: false,
                 awaits_listeners: false,
+                horizon_steps_max: None,
             },
             cost_max: None,
             runs_once: false,

@@ -11,11 +11,15 @@ use rowlock_model::story::{self, Entry, Fault, Happening};
 use rowlock_model::verdict::Violation;
 
 use super::catalog::backlog::waiting_jobs;
-use super::history::{History, InjectedFault, Record};
+use super::history::{Ending, History, InjectedFault, LossEvidence, LostJob, Record};
 use super::judge::Finding;
 use super::plan::{Injection, Moment, Plan};
 use super::roster::Roster;
-use super::time::{NOTABLE_LATENESS, SECOND, duration};
+use super::time::{HORIZON, NOTABLE_LATENESS, SECOND, duration};
+
+/// The assumption of a result that rests on a [horizon](super::history::Horizon).
+pub(crate) const HORIZON_ASSUMPTION: &str = "Rowlock assumes that no recovery needs more polls, or a \
+                                             schedule without a full hour of UTC";
 
 /// A worker that is alive, but takes no job.
 pub(crate) struct StalledWorker {
@@ -118,6 +122,48 @@ fn is_action_of(event: &Event, process: usize) -> bool {
         )
 }
 
+/// Returns the last job of `history` that has counted as lost or was suspected to be, and the time at which
+/// the wait for it has ended.
+fn lost_job(history: &History) -> Option<(&LostJob, i64)> {
+    let mut entries = history.last_episodes(1).iter().rev();
+    entries.find_map(|entry| match &entry.record {
+        Record::Ended(Ending::Lost(lost)) | Record::Overdue(lost) => Some((lost, entry.micros)),
+        _ => None,
+    })
+}
+
+/// Says for how long the lost job of `history` has waited, as in `26 h of skipped time and 10 min with exact
+/// timers (1,200 polls)`. Returns `None` if no job has waited for a horizon.
+pub(crate) fn wait_text(history: &History) -> Option<String> {
+    let (lost, end) = lost_job(history)?;
+    let horizon = history.summary().episode.horizon?;
+    let skipped = duration((end - lost.since.micros - horizon.micros).max(0));
+    Some(format!("{skipped} of skipped time and {}", horizon.text()))
+}
+
+/// Returns the note on the evidence for the lost job of `history`, if it has one.
+fn loss_note(history: &History) -> Option<Note> {
+    let (lost, _) = lost_job(history)?;
+    let conclusion = match lost.evidence? {
+        LossEvidence::NoTimer => {
+            return Some(Note::hint(
+                "no worker has a timer that is due within two days",
+            ));
+        }
+        LossEvidence::RowsDeleted => "its rows are deleted",
+        LossEvidence::Horizon => HORIZON_ASSUMPTION,
+        LossEvidence::EarlierHorizon => &format!(
+            "a job in the same state waited for at least {} with exact timers in another run, and \
+             {HORIZON_ASSUMPTION}",
+            duration(HORIZON)
+        ),
+    };
+    let wait = wait_text(history)?;
+    Some(Note::hint(format!(
+        "the job waited for {wait}; {conclusion}"
+    )))
+}
+
 /// Returns the notes that describe a counterexample of the live mode, such as its fault and its
 /// late timers, and its stalled worker, if it has one. `violation` is the replay of the run with this
 /// `history` and `finding`, which may have been shrunk. `series` and `episode` are the numbers of those in
@@ -176,13 +222,7 @@ pub(crate) fn tell(
             "{jobs} jobs are waiting when the workers start"
         )));
     }
-    if finding.wait_micros.is_some() && summary.lateness > lateness.max(NOTABLE_LATENESS) {
-        notes.push(Note::hint(format!(
-            "while the job was waiting, Rowlock let timers fire up to {} late, so the times between polls \
-             are longer than the code asks for",
-            duration(summary.lateness)
-        )));
-    }
+    notes.extend(loss_note(history));
     let stall = finding.stall.map(|stall| {
         let label = roster.name(stall.worker);
         let crashed = events

@@ -29,6 +29,10 @@ pub(crate) const LONG_SETTLING: i64 = 2 * HOUR;
 /// lease of one day, even if timers fire late.
 pub(crate) const FINAL_SETTLING: i64 = 24 * HOUR + LONG_SETTLING;
 
+/// For how long the workers run with exact timers in a [horizon](super::history::Horizon), and at most
+/// while they wait for the end of a handler.
+pub(crate) const HORIZON: i64 = 600 * SECOND;
+
 /// The time from `SIGTERM` until a worker is killed. It is the default of Kubernetes.
 pub(crate) const GRACE_PERIOD: i64 = 30 * SECOND;
 

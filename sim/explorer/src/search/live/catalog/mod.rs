@@ -135,6 +135,7 @@ impl Catalog {
                 steps_max: None,
                 ends_at_repetition: false,
                 awaits_listeners: true,
+                horizon_steps_max: None,
             },
             cost_max: None,
             runs_once: self.runs_once,

@@ -1,21 +1,20 @@
 //! Finds the jobs that the workers have taken, and those that a worker leaves claimed when it shuts down.
 //!
-//! Rowlock does not know the schema of a queue, so it follows the rows that the producer has inserted.
 //! A job is *still claimed* if it is unfinished, the worker was the last to write its row, and the
 //! worker has not handed the job back. A further write hands a job back if it follows `SIGTERM`, or if it
 //! restores a column that the claim has changed, as `state = 'queued'` does before a retry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Row;
 
+use super::job_rows::{JobChange, JobRows, job_numbers};
 use super::record::{Entry, EventRole, Reaction, Record, RowChange, Writer};
 
+/// The claim on a row that the producer has inserted.
 #[derive(Debug)]
-struct JobRow {
+struct Claim {
     job: u32,
-    table: u32,
-    image: Row,
     /// The worker that holds the job, as far as the writes show.
     holder: Option<usize>,
     /// The row as it was before the first write of that worker.
@@ -24,10 +23,13 @@ struct JobRow {
     left_at: Option<i64>,
 }
 
-impl JobRow {
-    /// Returns whether a column that the holder has changed has its earlier value again in `new`.
-    fn is_restored_in(&self, new: &Row) -> bool {
-        let mut columns = self.unclaimed.iter().zip(self.image.iter()).zip(new.iter());
+impl Claim {
+    /// Returns whether `change` gives a column that the holder has changed its earlier value again.
+    fn is_undone_by(&self, change: &RowChange) -> bool {
+        let (Some(old), Some(new)) = (&change.old, &change.new) else {
+            return false;
+        };
+        let mut columns = self.unclaimed.iter().zip(old.iter()).zip(new.iter());
         columns.any(|((unclaimed, claimed), new)| unclaimed != claimed && unclaimed == new)
     }
 }
@@ -43,7 +45,9 @@ pub(crate) struct LeftJob {
 /// The rows of the unfinished jobs of one episode.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
-    rows: Vec<JobRow>,
+    rows: JobRows,
+    /// The claims, by the [numbers](JobChange::row) of their rows.
+    claims: BTreeMap<usize, Claim>,
     pub(crate) left: Option<LeftJob>,
     /// The numbers of the jobs of which a worker has changed or deleted a row.
     pub(crate) taken: BTreeSet<u32>,
@@ -53,17 +57,13 @@ impl Claims {
     /// Follows the rows through one more entry of the episode.
     pub(crate) fn observe(&mut self, entry: &Entry) {
         match &entry.record {
-            Record::Changed { writer, changes } => {
-                for change in changes {
-                    self.commit(*writer, change.clone(), entry.micros);
-                }
-            }
+            Record::Changed { writer, changes } => self.commit(*writer, changes, entry.micros),
             Record::Event {
                 line,
                 role: EventRole::Handled,
                 ..
             } => self.note_handled(line),
-            Record::Finished { .. } => self.rows.clear(),
+            Record::Finished { .. } => self.claims.clear(),
             Record::Stopped {
                 worker,
                 reaction: Reaction::Exited,
@@ -72,65 +72,71 @@ impl Claims {
         }
     }
 
-    fn commit(&mut self, writer: Writer, RowChange { table, old, new }: RowChange, now: i64) {
-        let is_written = |row: &JobRow| row.table == table && Some(&row.image) == old.as_ref();
-        let Some(at) = self.rows.iter().position(is_written) else {
-            if let (Writer::Producer(job), None, Some(image)) = (writer, old, new) {
-                self.rows.push(JobRow {
+    fn commit(&mut self, writer: Writer, changes: &[RowChange], now: i64) {
+        for JobChange { row, change, .. } in self.rows.commit(writer, changes) {
+            let claim = match (self.claims.remove(&row), &change.old, writer) {
+                (Some(claim), Some(old), _) => self.update(claim, writer, (old, change), now),
+                (None, None, Writer::Producer(job)) => change.new.clone().map(|unclaimed| Claim {
                     job,
-                    table,
-                    unclaimed: image.clone(),
-                    image,
                     holder: None,
+                    unclaimed,
                     left_at: None,
-                });
-            }
-            return;
-        };
-        let mut row = self.rows.remove(at);
-        if !writer.is_producer() {
-            self.taken.insert(row.job);
+                }),
+                _ => None,
+            };
+            let claim = claim.filter(|_| change.new.is_some());
+            self.claims.extend(claim.map(|claim| (row, claim)));
         }
-        if let Some(left_at) = row.left_at.take()
-            && let Some(worker) = row.holder.take()
+    }
+
+    /// Returns `claim` after a `change` to its row, whose image was `old`. Returns `None` if later writes do not matter.
+    fn update(
+        &mut self,
+        mut claim: Claim,
+        writer: Writer,
+        (old, change): (&Row, &RowChange),
+        now: i64,
+    ) -> Option<Claim> {
+        if !writer.is_producer() {
+            self.taken.insert(claim.job);
+        }
+        if let Some(left_at) = claim.left_at.take()
+            && let Some(worker) = claim.holder.take()
         {
             self.left.get_or_insert(LeftJob {
-                job: row.job,
+                job: claim.job,
                 worker,
                 waited_micros: now - left_at,
             });
         }
-        row.holder = match writer {
+        claim.holder = match writer {
             Writer::Producer(_) | Writer::Locking => None,
-            // The job was finished or handed back, so its later writes do not matter.
-            Writer::Stopping(worker) if row.holder == Some(worker) => return,
-            Writer::Worker(worker) if row.holder == Some(worker) => {
-                Some(worker).filter(|_| !new.as_ref().is_some_and(|new| row.is_restored_in(new)))
+            // The job was finished or handed back.
+            Writer::Stopping(worker) if claim.holder == Some(worker) => return None,
+            Writer::Worker(worker) if claim.holder == Some(worker) => {
+                Some(worker).filter(|_| !claim.is_undone_by(change))
             }
             Writer::Worker(worker) | Writer::Stopping(worker) => {
-                row.unclaimed = row.image.clone();
+                claim.unclaimed.clone_from(old);
                 Some(worker)
             }
         };
-        self.rows.extend(new.map(|image| JobRow { image, ..row }));
+        Some(claim)
     }
 
     /// Records an event such as `job 7 handled`. The jobs whose numbers occur in it count as finished.
     pub(crate) fn note_handled(&mut self, line: &str) {
-        let numbers = line.split(|c: char| !c.is_ascii_digit());
-        for job in numbers.filter_map(|number| number.parse::<u32>().ok()) {
-            self.rows.retain(|row| row.job != job);
+        for job in job_numbers(line) {
+            self.claims.retain(|_, claim| claim.job != job);
         }
     }
 
     /// Records that a worker has handled `SIGTERM`, and has exited at the time `now`.
     fn note_exit(&mut self, worker: usize, now: i64) {
-        for row in self
-            .rows
-            .iter_mut()
-            .filter(|row| row.holder == Some(worker))
-        {
-            row.left_at = Some(now);
+        for claim in self.claims.values_mut() {
+            if claim.holder == Some(worker) {
+                claim.left_at = Some(now);
+            }
         }
     }
 }
@@ -155,7 +161,7 @@ mod tests {
             }
             let new = Some(Row::from([Value::Int(version), Value::Int(version % 3)]));
             let old = std::mem::replace(&mut old, new.clone());
-            claims.commit(writer, RowChange { table: 1, old, new }, 10);
+            claims.commit(writer, &[RowChange { table: 1, old, new }], 10);
         }
         claims.left
     }

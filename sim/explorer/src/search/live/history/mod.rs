@@ -6,7 +6,9 @@
 
 mod claims;
 mod doubts;
+mod horizon;
 mod job_rows;
+mod progress;
 mod record;
 mod submission;
 mod summary;
@@ -15,7 +17,9 @@ use std::collections::BTreeMap;
 
 pub(crate) use self::claims::Claims;
 pub(crate) use self::doubts::Doubt;
+pub(crate) use self::horizon::{Horizon, LossEvidence};
 pub(crate) use self::job_rows::JobRows;
+pub(crate) use self::progress::JobState;
 pub(crate) use self::record::{
     Ending, Entry, EventRole, Exit, LostJob, Position, Postponement, Reaction, Record, RowChange,
     Writer,

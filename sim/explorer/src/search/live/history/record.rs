@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Property, Row};
 
+use super::horizon::{Horizon, LossEvidence};
 use crate::search::live::plan::{Action, Fault, Place, Plan, Trigger};
 
 /// One thing that has happened in a run. A step can cause several entries, whose order among each
@@ -140,6 +141,8 @@ pub(crate) enum Record {
     Finished {
         worker: usize,
     },
+    /// The workers have run through this much of a horizon, which ends here.
+    Horizon(Horizon),
     /// A job counts as lost, but the episode goes on because of a [rule](Trigger::JobLost).
     Overdue(LostJob),
 }
@@ -189,6 +192,8 @@ pub(crate) struct LostJob {
     /// The point after which nothing relevant has happened, typically the first at which all workers waited
     /// after the last job, fault or new event. The counterexample ends there, and omits the later polls.
     pub(crate) since: Position,
+    /// Why no worker will satisfy the condition later. It is `None` if the episode has ended before that was known.
+    pub(crate) evidence: Option<LossEvidence>,
 }
 
 /// A point in the course of a run.

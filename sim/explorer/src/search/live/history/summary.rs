@@ -7,6 +7,8 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::{ErrorClass, Property};
 
 use super::doubts::Doubts;
+use super::horizon::Horizon;
+use super::progress::JobProgress;
 use super::record::{Ending, Entry, EventRole, LostJob, Position, Postponement, Record};
 use super::submission::Submission;
 use crate::search::live::plan::{Action, Fault, Plan, Trigger};
@@ -89,6 +91,7 @@ pub(crate) struct Summary {
     /// The longest time by which a rule has [advanced](Action::Advance) the clock.
     pub(crate) advance: i64,
     pub(crate) doubts: Doubts,
+    pub(crate) progress: JobProgress,
     /// The workers that have not ended, or have started again.
     alive: BTreeSet<usize>,
     pub(crate) episode: EpisodeSummary,
@@ -126,6 +129,8 @@ pub(crate) struct EpisodeSummary {
     has_planned_pause: bool,
     /// The job that has counted as lost, although the episode went on.
     pub(crate) overdue: Option<LostJob>,
+    /// The latest [horizon](Record::Horizon).
+    pub(crate) horizon: Option<Horizon>,
 }
 
 impl Summary {
@@ -223,6 +228,7 @@ impl Summary {
 
     pub(super) fn observe(&mut self, entry: &Entry) {
         let now = entry.micros;
+        self.progress.observe(entry);
         match &entry.record {
             Record::Restored(number) => (self.number, self.since) = (*number, now),
             Record::Began(plan) => {
@@ -321,6 +327,7 @@ impl Summary {
             Record::Finished { worker } => self
                 .doubts
                 .note_finished_job(*worker, self.episode.earlier_jobs),
+            Record::Horizon(horizon) => self.episode.horizon = Some(*horizon),
             Record::Overdue(lost) => self.episode.overdue = Some(lost.clone()),
             _ => {}
         }

@@ -48,6 +48,12 @@ pub(crate) enum Unknown {
     OutOfBudget,
     /// The check has run out of steps while this end condition was not met.
     Unfinished(Property),
+    /// This end condition was still unmet after a skipped day, and the check has spent its steps before it had
+    /// [evidence](crate::search::live::history::LossEvidence) of a loss.
+    SuspectedLoss(Property),
+    /// The job was finished after a fault of this kind, but possibly only because Rowlock had delayed the
+    /// workers' heartbeats. See [`DoubtfulRecovery`](crate::search::live::history::Record::DoubtfulRecovery).
+    DoubtfulRecovery(FaultKind),
     /// The check has run out of steps during this control.
     Uncontrolled(Control),
     /// The episode has reached the maximum number of steps.
@@ -63,6 +69,8 @@ impl Unknown {
         match self {
             Unknown::Blocked
             | Unknown::Unfinished(_)
+            | Unknown::SuspectedLoss(_)
+            | Unknown::DoubtfulRecovery(_)
             | Unknown::Uncontrolled(_)
             | Unknown::TooLong
             | Unknown::CutOff => true,

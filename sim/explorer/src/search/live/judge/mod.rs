@@ -10,11 +10,14 @@
 
 mod control;
 mod evidence;
+mod horizon;
 mod judgment;
 mod places;
 mod tally;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use rowlock_model::Property;
 use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
@@ -25,7 +28,8 @@ pub(crate) use self::judgment::{Control, Finding, Judgment, Stall, Unknown};
 pub(crate) use self::places::Places;
 pub(crate) use self::tally::Tally;
 use crate::search::live::history::{
-    Ending, Entry, Exit, History, LostJob, Position, Postponement, Record, Recovery, Summary,
+    Ending, Entry, Exit, History, JobState, LostJob, Position, Postponement, Record, Recovery,
+    Summary,
 };
 
 use crate::search::live::roster::Roster;
@@ -39,6 +43,8 @@ pub(crate) struct Judge {
     history: History,
     run: RunState,
     pub(crate) tally: Tally,
+    /// The states in which a job has waited through a whole horizon, in this series or an earlier one.
+    pub(crate) dormant_states: BTreeSet<JobState>,
 }
 
 /// What the judge has concluded from the history of the current run.
@@ -48,8 +54,13 @@ struct RunState {
     excused_jobs: u32,
     /// The highest number of a job that a worker may have been handling while a timer was late.
     delayed_jobs: u32,
+    /// The sum of the lateness of the episode's timers since a worker may have begun a job. Timers that are each
+    /// only slightly late can together make a handler outlast its lease.
+    drift: i64,
+    has_job_in_flight: bool,
     /// The number of steps up to the first excused repetition of a job.
     first_repetition: Option<usize>,
+    /// Whether the latest episode has a [doubtful recovery](Record::DoubtfulRecovery).
     has_doubtful_recovery: bool,
     has_spared_victim: bool,
     /// Why the rest of the latest episode does not matter, if that is so.
@@ -78,7 +89,8 @@ impl RunState {
     /// has noticed a lost connection, since the episode of that job began.
     ///
     /// It would not be safe to excuse only faults between the claim and the acknowledgment. For example, a
-    /// session that ends before the claim can let a heartbeat expire later.
+    /// session that ends before the claim can let a heartbeat expire later. That interval only selects the
+    /// [repetitions](Tally::unexplained_repetition) that get a control without faults.
     fn excuse(&mut self, record: &Record, summary: &Summary) {
         self.excused_jobs = match record {
             Record::Began(_) => self.excused_jobs.min(summary.jobs),
@@ -97,10 +109,21 @@ impl RunState {
                 self.decision = None;
                 self.stall = None;
                 self.has_waiting_jobs = false;
+                self.has_doubtful_recovery = false;
+                self.drift = 0;
             }
             Record::Postponed(Postponement::Total) => self.has_waiting_jobs = true,
-            Record::Waited { late } if *late > LEAST_LATENESS && summary.episode.is_handling => {
-                self.delayed_jobs = summary.jobs;
+            Record::Waited { late } if summary.episode.is_handling => {
+                self.drift += late;
+                if *late > LEAST_LATENESS {
+                    self.delayed_jobs = summary.jobs;
+                }
+            }
+            // A visible claim shows that the earlier waits were not part of a handler.
+            Record::Committed { .. } if !self.has_job_in_flight => {
+                if summary.progress.has_job_in_flight() {
+                    self.drift = 0;
+                }
             }
             Record::Repeated(job) if *job > self.excused_jobs => {
                 self.decision = Some(Decision::Repeated(*job));
@@ -134,6 +157,7 @@ impl RunState {
             Record::Overdue(_) => self.stall = Stall::of_suspect(summary),
             _ => {}
         }
+        self.has_job_in_flight = summary.progress.has_job_in_flight();
     }
 }
 
@@ -147,6 +171,7 @@ impl Judge {
             bounds,
             run: RunState::default(),
             tally,
+            dormant_states: BTreeSet::new(),
         }
     }
 
@@ -179,6 +204,9 @@ impl Judge {
         let (entry, summary) = self.history.latest();
         self.run.observe(entry, summary, &mut self.tally);
         self.tally.observe(entry, summary, &self.roster);
+        if matches!(entry.record, Record::Horizon(horizon) if horizon.is_complete()) {
+            self.note_complete_horizon();
+        }
     }
 
     /// Records a repetition that a control has [attributed to a delay](ControlResult::Delayed).
@@ -203,11 +231,6 @@ impl Judge {
     /// Returns the number of steps up to the first repetition of a job that a fault has excused.
     pub(crate) fn first_repetition(&self) -> Option<usize> {
         self.run.first_repetition
-    }
-
-    /// Returns whether the run has a [doubtful recovery](Record::DoubtfulRecovery).
-    pub(crate) fn has_doubtful_recovery(&self) -> bool {
-        self.run.has_doubtful_recovery
     }
 
     /// Returns whether a deadlock of the run has [spared a possible victim](Record::SparedVictim).
@@ -245,7 +268,12 @@ impl Judge {
         match ending {
             Ending::Settled { .. } => match &self.summary().episode.overdue {
                 Some(lost) => self.judge_lost_job(lost, end.micros, self.run.stall),
-                None => Judgment::Passed,
+                None => match self.summary().last_kind() {
+                    Some(kind) if self.run.has_doubtful_recovery => {
+                        Unknown::DoubtfulRecovery(kind).into()
+                    }
+                    _ => Judgment::Passed,
+                },
             },
             Ending::Planned => Judgment::Passed,
             Ending::Lost(lost) => self.judge_lost_job(lost, end.micros, None),
@@ -287,7 +315,8 @@ impl Judge {
         let finding = self.finding(Property::Stated(ONLY_A_FAULT_REPEATS.into()), end, None);
         let control = Control::ExactTimers { job };
         let plans = &self.summary().plans;
-        if job <= self.run.delayed_jobs && control.apply(plans) != *plans {
+        let may_be_delayed = job <= self.run.delayed_jobs || self.run.drift > LEAST_LATENESS;
+        if may_be_delayed && control.apply(plans) != *plans {
             Judgment::NeedsControl(control, finding)
         } else {
             Judgment::Violated(finding)
@@ -298,21 +327,32 @@ impl Judge {
     fn judge_lost_job(&self, lost: &LostJob, now: i64, stall: Option<Stall>) -> Judgment {
         let summary = self.summary();
         let property = lost.property.clone();
-        let mut finding = self.finding(property.clone(), lost.since, Some(now - lost.since.micros));
+        let mut finding = self.finding_of_loss(lost, now);
         finding.stall = stall;
-        if summary.has_stopped_workers() {
+        if self.discards_loss(lost.since) {
+            Unknown::Discarded(property).into()
+        } else if lost.evidence.is_none() {
+            if self.expects_waiting(now) {
+                Unknown::OutOfBudget.into()
+            } else {
+                Unknown::SuspectedLoss(property).into()
+            }
+        } else if summary.has_stopped_workers() {
             // The job may need one of the suspended workers even in a run without a fault.
             if summary.faults.is_empty() {
                 Unknown::FailsAlone(property).into()
             } else {
                 Judgment::NeedsControl(Control::WithoutFaults, finding)
             }
-        } else if self.run.has_waiting_jobs || self.is_beyond_bounds(lost.since.lateness) {
-            // A queue may discard old jobs by design, or those that precede its consumer's subscription.
-            Unknown::Discarded(property).into()
         } else {
             Judgment::Violated(finding)
         }
+    }
+
+    /// Returns the finding of a run in which the job `lost` has waited until the time `now`.
+    pub(crate) fn finding_of_loss(&self, lost: &LostJob, now: i64) -> Box<Finding> {
+        let wait_micros = Some(now - lost.since.micros);
+        self.finding(lost.property.clone(), lost.since, wait_micros)
     }
 
     /// Returns whether a job that is still waiting at the time `now` is no sign of a bug, because it may be

@@ -17,7 +17,7 @@ use crate::search::live::history::{
 };
 use crate::search::live::plan::{Injection, Place, Plan};
 use crate::search::live::roster::Roster;
-use crate::search::live::time::{GRACE_PERIOD, duration, millis};
+use crate::search::live::time::{FINAL_SETTLING, GRACE_PERIOD, duration, millis};
 
 /// The results of a series so far.
 #[derive(Debug, Default)]
@@ -41,6 +41,9 @@ pub(crate) struct Tally {
     /// The plan of the first episode that has repeated its job only after its delay was over. That shows
     /// nothing about how long the delay must be.
     pub(crate) unmeasured_delay: Option<Plan>,
+    /// The number and the plans of the first run with an excused repetition whose job had met no fault between
+    /// its claim and its acknowledgment. Such a job may be repeated without any fault too.
+    pub(crate) unexplained_repetition: Option<(u32, Vec<Plan>)>,
     /// Whether a job was repeated after late timers, and not when they fired on time.
     pub(crate) has_late_repetition: bool,
     /// The names of the end conditions that were not satisfied at some time in an episode.
@@ -104,6 +107,15 @@ impl Tally {
         let Some(injected) = summary.faults.last() else {
             return;
         };
+        if self.unexplained_repetition.is_none() && !summary.progress.has_met_fault(job) {
+            let mut plans = summary.plans.clone();
+            // The faults may have mattered only because they let time pass.
+            if let Some(last) = plans.last_mut() {
+                let wait = FINAL_SETTLING.min(2 * (now - summary.since));
+                last.settling.micros = last.settling.micros.max(wait);
+            }
+            self.unexplained_repetition = Some((summary.number, plans));
+        }
         // The job of an earlier episode may have been repeated because of an earlier pause. With a late
         // start, the time only shows when the other worker was started.
         let is_due_to_delay = injected.fault.is_delay()

@@ -7,7 +7,7 @@ use rowlock_model::schedule::Loss;
 use rowlock_model::{Row, Value};
 
 use super::*;
-use crate::search::live::history::{EventRole, Reaction, RowChange, Writer};
+use crate::search::live::history::{EventRole, Horizon, LossEvidence, Reaction, RowChange, Writer};
 use crate::search::live::plan::{
     Action, Fault, Injection, Moment, OutageForm, Place, PlaceKind, Plan, Punctuality, Rule,
     Trigger, Victim,
@@ -170,6 +170,7 @@ impl Script {
         let lost = LostJob {
             property: stated(NO_JOB_IS_LOST),
             since: self.judge.summary().position(self.steps, self.micros),
+            evidence: Some(LossEvidence::Horizon),
         };
         self.wait(24 * HOUR, TOO_LATE).and(record(lost))
     }
@@ -328,6 +329,58 @@ fn a_lost_job_violates_the_row_of_the_latest_fault() {
         let rows = first_job().strike(kind).lose().rows();
         assert_eq!(rows, violated(Some(kind), lost.clone()));
     }
+}
+
+#[test]
+fn a_loss_without_evidence_is_only_suspected() {
+    let history = first_job().strike(Crash).give_up(|lost| {
+        let evidence = None;
+        Record::Ended(Ending::Lost(LostJob { evidence, ..lost }))
+    });
+    assert_eq!(
+        history.unknown(),
+        Unknown::SuspectedLoss(stated(NO_JOB_IS_LOST))
+    );
+}
+
+#[test]
+fn a_complete_horizon_also_serves_a_later_job_unless_workers_are_stopped() {
+    let horizon = |seconds, steps| Horizon {
+        micros: seconds * SECOND,
+        steps,
+        ..Horizon::default()
+    };
+    let evidence = |history: &Script| {
+        [horizon(600, 999), horizon(599, 1_000), horizon(600, 1_000)]
+            .map(|horizon| history.judge.evidence_of_loss(horizon))
+    };
+    let whole = Some(LossEvidence::Horizon);
+    let history = first_job().and(Record::Horizon(horizon(599, 1_000)));
+    assert_eq!(evidence(&history), [None, None, whole]);
+    let history = history.and(Record::Horizon(horizon(600, 1_000)));
+    let earlier = Some(LossEvidence::EarlierHorizon);
+    assert_eq!(evidence(&history), [None, earlier, whole]);
+    assert_eq!(evidence(&history.solo()), [None, None, whole]);
+}
+
+#[test]
+fn a_doubtful_recovery_leaves_its_episode_unknown() {
+    let history = first_job().strike(Drop).and(Record::DoubtfulRecovery);
+    assert_eq!(
+        history.handle(1).settle().unknown(),
+        Unknown::DoubtfulRecovery(Drop)
+    );
+}
+
+#[test]
+fn the_slight_lateness_of_many_timers_needs_a_control() {
+    let after_waits = |count| {
+        let wait = |history: Script, _| history.wait(SECOND, LEAST_LATENESS);
+        let history = (0..count).fold(first_job().commit(), wait);
+        history.handle(0).repeat(1).judge.judgment()
+    };
+    assert!(matches!(after_waits(1), Judgment::Violated(_)));
+    assert!(matches!(after_waits(2), Judgment::NeedsControl(..)));
 }
 
 #[test]

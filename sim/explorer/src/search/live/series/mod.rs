@@ -4,6 +4,7 @@
 //! * `runs` begins runs, plays episodes, and makes the control runs that the judge asks for.
 //! * `sequence` lists the episodes of a series. `solos` and `backlogs` add those that depend on earlier results.
 //! * `delay` measures how long a delay must be to repeat a job.
+//! * `excuses` repeats a run without its faults, and `horizons` looks for a late repetition with exact timers.
 //! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
 //! * `examples` keeps a passing run for each row of the table.
 //! * `profile` passes the places from the first series to the later ones.
@@ -11,6 +12,8 @@
 mod backlogs;
 mod delay;
 mod examples;
+mod excuses;
+mod horizons;
 mod profile;
 mod runs;
 mod saved;
@@ -24,4 +27,4 @@ pub use self::examples::Example;
 pub use self::profile::{Remainder, WorkerProfile};
 pub use self::saved_episodes::SavedEpisodes;
 pub use self::state::{Extent, Series};
-pub(crate) use self::state::{Gaps, Halt, SeriesRun};
+pub(crate) use self::state::{Failure, Gaps, Halt, SeriesRun};

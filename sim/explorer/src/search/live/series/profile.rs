@@ -10,6 +10,7 @@ use rowlock_model::note::{Note, Setting};
 use super::examples::{Example, Examples};
 use crate::search::live::catalog::job_path::JobPath;
 use crate::search::live::catalog::sweep::Sweep;
+use crate::search::live::history::{Horizon, JobState};
 use crate::search::live::judge::Places;
 use crate::search::live::time::SECOND;
 
@@ -28,8 +29,8 @@ pub(super) struct Habits {
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
 /// the first series before it.
 ///
-/// Series with different kinds of faults do not depend on each other. Each can work on a copy of the
-/// profile, which the original then [adopts](Self::adopt).
+/// Series with different kinds of faults do not depend on each other, unless one [completes a
+/// horizon](Self::has_new_horizon). Each can work on a copy of the profile, which the original then [adopts](Self::adopt).
 #[derive(Clone, Debug, Default)]
 pub struct WorkerProfile {
     /// Finding these takes many steps, so only the first series does that.
@@ -45,6 +46,10 @@ pub struct WorkerProfile {
     pub(super) examples: RefCell<Examples>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
     idle_micros: Cell<Option<i64>>,
+    /// The states in which a job has waited through a whole horizon.
+    dormant_states: RefCell<BTreeSet<JobState>>,
+    /// See [`missing_horizon_steps`](Self::missing_horizon_steps).
+    missing_horizon_steps: Cell<Option<u64>>,
 }
 
 /// The part of a sweep that no series has run yet.
@@ -85,6 +90,40 @@ impl WorkerProfile {
         *self.has_measured_delay.get_mut() |= copy.has_measured_delay.get();
         self.examples.get_mut().add(copy.examples.into_inner());
         self.habits = copy.habits;
+        self.dormant_states
+            .get_mut()
+            .extend(copy.dormant_states.into_inner());
+        let missing = self.missing_horizon_steps.get_mut();
+        *missing = copy.missing_horizon_steps.get().max(*missing);
+    }
+
+    /// Returns whether the series of `copy` has let a job wait for ten minutes with exact timers, in a state for
+    /// which that had not been done before. Later series then save those steps for a job in the same state.
+    pub fn has_new_horizon(&self, copy: &WorkerProfile) -> bool {
+        let known = self.dormant_states.borrow();
+        !copy.dormant_states.borrow().is_subset(&known)
+    }
+
+    /// Estimates the [steps](rowlock_model::work) of ten minutes with exact timers, if the result of a row is
+    /// unknown because the budget has ended such a period.
+    pub fn missing_horizon_steps(&self) -> Option<u64> {
+        self.missing_horizon_steps.get()
+    }
+
+    /// Records that the result of a row is unknown, because the workers have run only through this `horizon`.
+    pub(crate) fn note_missing_horizon(&self, horizon: Horizon) {
+        let steps = Some(horizon.whole_cost());
+        self.missing_horizon_steps
+            .set(steps.max(self.missing_horizon_steps.get()));
+    }
+
+    pub(super) fn dormant_states(&self) -> BTreeSet<JobState> {
+        self.dormant_states.borrow().clone()
+    }
+
+    pub(crate) fn add_dormant_states(&self, states: &BTreeSet<JobState>) {
+        let mut known = self.dormant_states.borrow_mut();
+        known.extend(states.iter().cloned());
     }
 
     /// Returns a run that has passed with the result of `row`. There is none for a row that is violated or

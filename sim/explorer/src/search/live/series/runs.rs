@@ -74,7 +74,7 @@ impl<R: Runner> SeriesRun<'_, R> {
     }
 
     /// Ends the current run, and keeps it as the evidence for `finding`.
-    fn failure(&mut self, finding: Box<Finding>) -> Box<Failure> {
+    pub(crate) fn failure(&mut self, finding: Box<Finding>) -> Box<Failure> {
         let steps = self.runner.steps();
         // A stalled worker is restarted once its job is overdue, which hides the state that matters.
         let mut entries = self.judge.history().last_episodes(1).iter();
@@ -107,6 +107,10 @@ impl<R: Runner> SeriesRun<'_, R> {
         if last.is_some_and(Plan::is_punctual) {
             plan.timers.punctuality = Punctuality::Punctual;
         }
+        let is_longest = self.shows_late_repetitions(&plan);
+        if is_longest {
+            plan.settling.horizon_steps_max = self.horizon_steps_max();
+        }
         self.begun += 1;
         let mut judgment = self.episode(&plan)?;
         if matches!(judgment, Judgment::Passed) {
@@ -124,6 +128,9 @@ impl<R: Runner> SeriesRun<'_, R> {
             self.offer_example();
         }
         let result = self.resolve(judgment);
+        if is_longest && matches!(result, Ok(()) | Err(Halt::Unknown(Unknown::OutOfBudget))) {
+            self.note_unacknowledged_jobs();
+        }
         self.is_open = matches!(result, Ok(()) | Err(Halt::Failed(_)));
         if self.is_open {
             self.judge.tally.count_episode(row);
@@ -204,10 +211,14 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// Returns for how long the workers are [known to stay idle](super::state::Gaps::idle_micros) at the end of
     /// the episode with this judgment.
     fn idle_micros(&self, judgment: &Judgment) -> Option<i64> {
-        let last = self.judge.history().entries().last();
-        match (judgment, last.map(|entry| &entry.record)) {
-            (Judgment::Passed, Some(Record::Ended(Ending::Settled { idle, .. }))) => *idle,
+        let (end, summary) = self.judge.history().latest();
+        match (judgment, &end.record) {
+            (Judgment::Passed, Record::Ended(Ending::Settled { idle, .. })) => *idle,
             (Judgment::Passed, _) => None,
+            // The horizon follows the wait.
+            (Judgment::Unknown(Unknown::OutOfBudget), _) if summary.episode.horizon.is_some() => {
+                Some(end.micros - summary.episode.last_arrival)
+            }
             // A discarded episode has shown nothing about any deadline.
             _ => Some(0),
         }

@@ -66,6 +66,7 @@ impl SavedEpisodes {
             episode_steps: None,
             budget_left: 0,
             grace_steps: 0,
+            horizon_steps: 0,
         }
     }
 }

@@ -46,6 +46,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         }
         result?;
         self.keep_repetition()?;
+        self.control_excuse()?;
         self.measure_delay()
     }
 
@@ -320,14 +321,6 @@ impl<R: Runner> SeriesRun<'_, R> {
             let has_late_start = plan.has_late_start();
             let start = work::spent();
             let mut result = self.play(plan);
-            if result.is_ok() && self.judge.has_doubtful_recovery() {
-                result = Err(Halt::Stopped(format!(
-                    "a job may be stuck after {}: it went on only after Rowlock had delayed \
-                     the workers' periodic writes, such as heartbeats; check that your queue also \
-                     takes a job back from a worker that is alive, and then remove `{kind}` from the faults",
-                    kind.with_article()
-                )));
-            }
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.strike);
             }

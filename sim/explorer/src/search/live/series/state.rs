@@ -9,7 +9,7 @@ use super::profile::WorkerProfile;
 use crate::error::ExploreError;
 use crate::progress::OnProgress;
 use crate::search::live::catalog::Catalog;
-use crate::search::live::history::{History, Strike};
+use crate::search::live::history::{History, Horizon, Strike};
 use crate::search::live::judge::{Finding, Judge, Unknown};
 use crate::search::live::runner::Runner;
 use crate::search::live::sampler::Sampler;
@@ -41,6 +41,9 @@ pub struct Series {
     /// The number of steps for which an episode continues after the allowance has run out, if one of its jobs is
     /// unfinished. Without them, the check could only say that this job may have been lost.
     pub grace_steps: u64,
+    /// Like `grace_steps`, for an episode whose job is still unfinished after a simulated day. The workers then run
+    /// for ten minutes with exact timers, which decides whether the job is lost.
+    pub horizon_steps: u64,
 }
 
 /// The episodes of a [`Series`].
@@ -105,6 +108,8 @@ pub(crate) struct Gaps {
     /// For how long the workers are known to stay idle after their last job in the episode that waits the
     /// longest, in microseconds. It is `None` if no timer was left.
     pub(crate) idle_micros: Option<i64>,
+    /// The complete horizon with which that episode has ended, if it needed one.
+    pub(crate) horizon: Option<Horizon>,
 }
 
 /// The state of a running series.
@@ -132,10 +137,11 @@ impl<'a, R: Runner> SeriesRun<'a, R> {
     pub(crate) fn new(
         series: Series,
         runner: R,
-        judge: Judge,
+        mut judge: Judge,
         profile: &'a WorkerProfile,
         progress: &'a mut OnProgress<'a>,
     ) -> SeriesRun<'a, R> {
+        judge.dormant_states = profile.dormant_states();
         let sampler = Sampler::new(series.seed, series.number.into());
         SeriesRun {
             series,

@@ -10,11 +10,14 @@ use rowlock_model::{Dialect, Value, work};
 use super::state::{Episode, Outage, Shutdown, Stage, Stop};
 use crate::runtime::{REFUSALS_EVENT, UNHANDLED_SIGNAL_EVENT};
 use crate::search::live::history::{Reaction, Record};
-use crate::search::live::pace::PUNCTUAL_STEPS;
 use crate::search::live::plan::{OutageForm, Trigger};
 use crate::search::live::time::GRACE_PERIOD;
 use crate::state::live::OUTAGE_START_REQUEST;
 use crate::state::trie::Action;
+
+/// The number of steps for which timers fire on time in an outage of idle workers, which may count their
+/// attempts to connect.
+const PUNCTUAL_STEPS: usize = 1_000;
 
 /// The number of steps after which an outage ends early, not counting those for which timers must
 /// fire on time. If timers may not be late, an hour of retries would use up the budget.

@@ -13,7 +13,7 @@ use rowlock_model::work;
 use super::sites;
 use super::state::{Episode, Stop, Target};
 use crate::search::live::history::{Ending, Record};
-use crate::search::live::pace::{Next, Pace, Situation, StepKey};
+use crate::search::live::pace::{Next, Situation, StepKey};
 use crate::search::live::plan::{Order, PlaceKind, Trigger};
 use crate::search::live::time::MILLISECOND;
 use crate::state::choices::is_work;
@@ -55,11 +55,18 @@ impl Cost {
     }
 }
 
+/// The counts of [spent steps](work::spent) beyond the budget at which an episode still continues.
+pub(super) struct Grace {
+    /// The counts for an episode that [awaits a job](Episode::awaits_job).
+    pub(super) for_job: Range<u64>,
+    /// The counts for the horizon that decides whether that job is lost.
+    pub(super) for_horizon: Range<u64>,
+}
+
 impl Episode<'_> {
-    /// Runs the episode for at most `steps_max` steps, and returns why it has ended. While the count of
-    /// [spent steps](work::spent) is in the range `grace`, an episode that [awaits a job](Self::awaits_job)
-    /// continues although the budget has run out.
-    pub(super) fn run(mut self, steps_max: usize, grace: &Range<u64>) -> Result<Infallible, Stop> {
+    /// Runs the episode, and returns why it has ended. It takes at most `steps_max` steps, besides those with
+    /// [exact timers](crate::search::live::pace::Pace::exact_steps).
+    pub(super) fn run(mut self, steps_max: usize, grace: &Grace) -> Result<Infallible, Stop> {
         let first = self.steps();
         let mut cost = Cost::default();
         self.record(Record::Began(Box::new(self.plan.clone())));
@@ -69,7 +76,7 @@ impl Episode<'_> {
         let mut round = Round::default();
         // The yielding step that repeats a job, and the number of commits when it began to wait.
         let mut repetition = None;
-        while self.steps() - first < steps_max {
+        while self.steps() - first - self.run.pace.exact_steps() < steps_max {
             if let Some((choice, commits)) = repetition
                 && (self.summary().commits.len() > commits || work::is_exhausted())
                 && self.enabled().contains(&choice)
@@ -84,8 +91,8 @@ impl Episode<'_> {
                 self.fire_all(Trigger::JobHandled, Some(Target::waiting(worker)))?;
             }
             let awaits_job = self.awaits_job();
-            if work::is_exhausted() && !(awaits_job && grace.contains(&work::spent())) {
-                return Err(Stop::End(Ending::OutOfBudget));
+            if work::is_exhausted() {
+                self.check_grace(awaits_job, grace)?;
             }
             cost.update(!awaits_job && !self.summary().own_faults().is_empty());
             if self.plan.cost_max.is_some_and(|limit| cost.steps > limit) {
@@ -140,6 +147,27 @@ impl Episode<'_> {
             }
         }
         Err(Stop::End(Ending::TooLong))
+    }
+
+    /// Ends the episode, whose budget is spent, unless `grace` lets it continue.
+    fn check_grace(&mut self, awaits_job: bool, grace: &Grace) -> Result<(), Stop> {
+        let suspect = self.run.pace.suspect();
+        let spent = work::spent();
+        if (awaits_job && grace.for_job.contains(&spent))
+            || (suspect.is_some() && grace.for_horizon.contains(&spent))
+        {
+            return Ok(());
+        }
+        let ending = suspect.cloned().map_or(Ending::OutOfBudget, Ending::Lost);
+        self.end_horizon();
+        Err(Stop::End(ending))
+    }
+
+    /// Records how far the workers have run through the current horizon, if there is one.
+    fn end_horizon(&mut self) {
+        if let Some(horizon) = self.run.pace.horizon() {
+            self.record(Record::Horizon(horizon));
+        }
     }
 
     /// Returns whether a job is unfinished, although nothing keeps the workers from taking it. The rest of the
@@ -230,12 +258,12 @@ impl Episode<'_> {
     /// Returns the digest and the effect of the step `choice`, if it is a statement or an event, and a
     /// job is waiting to be recovered after a fault.
     fn step_of_recovery(&mut self, choice: Choice) -> Option<StepKey> {
-        let awaits_recovery = Pace::awaits_recovery(self.summary());
+        let awaits_recovery = self.run.pace.awaits_recovery(self.summary());
         let site = awaits_recovery.then(|| sites::site(self.global, choice))??;
         Some((site, sites::kind(self.global, choice)))
     }
 
-    /// Records that a [step of a recovery](Self::step_of_recovery) is taken. [Yielding](Pace::must_yield)
+    /// Records that a [step of a recovery](Self::step_of_recovery) is taken. [Yielding](crate::search::live::pace::Pace::must_yield)
     /// is not enough if a worker has to catch up on missed polls, so a new write then counts as doubtful.
     fn note_step_of_recovery(&mut self, step: StepKey) {
         let pace = &mut self.run.pace;
@@ -329,7 +357,7 @@ impl Episode<'_> {
     }
 
     /// Called when the workers are waiting. Fires the rules that are due, and otherwise advances the clock
-    /// or ends the episode, as the [pace](Pace) decides. See [`Situation::is_busy`] for `is_busy`.
+    /// or ends the episode, as the [pace](crate::search::live::pace) decides. See [`Situation::is_busy`] for `is_busy`.
     fn wait(&mut self, is_busy: bool) -> Result<(), Stop> {
         let now = self.now();
         self.run.is_ready = true;
@@ -353,8 +381,13 @@ impl Episode<'_> {
                     .next_multiple_of(TIME_GRID as u64);
                 self.apply(Choice::Advance(by as i64))
             }
-            Next::End(Ending::Lost(lost)) => self.fire_at_loss(lost),
-            Next::End(ending) => Err(Stop::End(ending)),
+            Next::End(ending) => {
+                self.end_horizon();
+                match ending {
+                    Ending::Lost(lost) => self.fire_at_loss(lost),
+                    ending => Err(Stop::End(ending)),
+                }
+            }
         }
     }
 

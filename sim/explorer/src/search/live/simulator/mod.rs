@@ -20,7 +20,6 @@ mod statements;
 mod victims;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_engine::interrupt;
@@ -29,6 +28,7 @@ use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::verdict::Violation;
 use rowlock_model::work;
 
+use self::episode::Grace;
 use self::state::{Episode, Run, Stop, entry, job_step};
 pub(crate) use self::statements::Statements;
 use crate::error::ExploreError;
@@ -54,8 +54,7 @@ pub(crate) struct Simulator<'a> {
     pub(crate) statements: Statements,
     /// The greatest number of steps in one episode.
     steps_max: usize,
-    /// The counts of [spent steps](work::spent) beyond the budget at which an episode still waits for a job.
-    grace: Range<u64>,
+    grace: Grace,
     /// The undo mark of the state before any program has started.
     initial: GlobalMark,
     /// The number of nodes that each trie of recorded behavior had then.
@@ -67,11 +66,13 @@ pub(crate) struct Simulator<'a> {
 
 impl<'a> Simulator<'a> {
     /// Prepares an exploration in which no program has started. The episodes may use the steps of the thread's
-    /// current allowance, and [`grace_steps`](crate::Series::grace_steps) more.
+    /// current allowance, and [`grace_steps`](crate::Series::grace_steps) or
+    /// [`horizon_steps`](crate::Series::horizon_steps) more.
     pub(crate) fn new(
         exploration: &'a mut ActiveExploration,
         steps_max: usize,
         grace_steps: u64,
+        horizon_steps: u64,
     ) -> Simulator<'a> {
         let end = work::spent().saturating_add(work::left());
         let global = &mut exploration.global;
@@ -81,7 +82,10 @@ impl<'a> Simulator<'a> {
         Simulator {
             statements: Statements::default(),
             steps_max,
-            grace: end..end.saturating_add(grace_steps),
+            grace: Grace {
+                for_job: end..end.saturating_add(grace_steps),
+                for_horizon: end..end.saturating_add(horizon_steps),
+            },
             initial: global.mark(),
             trie_sizes: global.tries.iter().map(|trie| trie.len()).collect(),
             producer: (0..global.state.processes.len()).find(|at| job_step(global, *at).is_some()),

@@ -1,0 +1,136 @@
+//! A skipped day has only about sixty polls. A lost job therefore needs further evidence, and so does the result
+//! `once` for a job that nothing has acknowledged.
+
+use rowlock_model::fault::FaultKind::Crash;
+use rowlock_scripted::Process;
+use rowlock_scripted::postgres::Connection;
+
+use crate::check::{Check, Outcome};
+use crate::poller::{DELETE, Idle, Poller, claim, ids, lease, queue, report_handled, run, sleep};
+
+const ASSUMPTION: &str = "Rowlock assumes that no recovery needs more polls";
+
+/// Returns the check of one worker that polls four times a second, and releases all jobs after every 2,000
+/// polls. It deletes a handled job only if it `acknowledges`.
+fn counting(acknowledges: bool) -> Check {
+    async fn main(process: Process, acknowledges: bool) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for _ in 0..2_000 {
+                for job in ids(db, &lease("100 years", 1), &[]).await? {
+                    report_handled(&process, job);
+                    if acknowledges {
+                        db.execute(DELETE, &[&job]).await?;
+                    }
+                }
+                sleep(&process, 0.25).await;
+            }
+            run(db, "UPDATE job SET due = now()").await?;
+        }
+    }
+    queue().process("worker", 1, move |process| main(process, acknowledges))
+}
+
+/// Returns a worker that never takes a job again, and sleeps for `seconds` between its polls.
+fn abandoning(seconds: f64) -> Poller {
+    Poller {
+        idle: Idle::Sleep(seconds),
+        ..Poller::new(lease("100 years", 1))
+    }
+}
+
+/// The horizon takes more steps than an episode may have otherwise. After a crash in the handler, the release
+/// is the first write to the job, and must not pass for its acknowledgment.
+#[test]
+fn maintenance_that_counts_its_polls_recovers_and_repeats_a_job() {
+    let report = counting(true).faults("crash").max_depth(4_000).run();
+    report.assert_passes("none: once; crash: twice");
+}
+
+#[test]
+fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
+    let check = |budget| abandoning(0.25).check().faults("crash").budget(budget);
+    check(4_000)
+        .run()
+        .assert_inconclusive("a job may have been lost")
+        .assert_says("crash unknown")
+        .assert_says("of skipped time and")
+        .assert_says("FAULT: crashes")
+        .assert_says("--budget 20000");
+    check(20_000)
+        .run()
+        .assert_fails("none: once; crash: NEVER")
+        .assert_says(ASSUMPTION);
+}
+
+#[test]
+fn the_horizon_extends_the_default_budget_of_a_check_without_a_table() {
+    let check = abandoning(0.08).check().at_least_once().faults("crash");
+    let report = check.run();
+    report
+        .assert_says("violated: at least once")
+        .assert_says(ASSUMPTION);
+    assert!(report.steps() > 30_000);
+}
+
+/// One horizon takes about 10,000 steps, and the workers exit after each of these faults.
+#[test]
+fn later_rows_reuse_a_horizon_on_any_number_of_threads() {
+    let check = || abandoning(0.25).check().faults("crash,drop,outage");
+    let [one, two] = [check(), check().on_two_threads()].map(Check::run);
+    one.assert_fails("none: once; crash, drop, outage: NEVER")
+        .assert_steps_at_most(32_000);
+    assert_eq!((one.text(), one.charged), (two.text(), two.charged));
+}
+
+#[test]
+fn a_deleted_job_needs_no_whole_horizon() {
+    let worker = Poller {
+        claim: "DELETE FROM job RETURNING id".to_owned(),
+        acknowledgment: None,
+        ..abandoning(0.05)
+    };
+    let report = worker.check().faults("crash").budget(10_000).run();
+    report
+        .assert_fails("none: once; crash: NEVER")
+        .assert_says("its rows are deleted");
+}
+
+#[test]
+fn a_job_that_is_never_acknowledged_is_not_handled_once_without_the_horizon() {
+    let check = || counting(false).faults("none");
+    check()
+        .budget(2_500)
+        .run()
+        .assert_inconclusive("the result is unknown for `none`")
+        .assert_says("a handled job stays in the database unchanged")
+        .assert_says("--budget");
+    check().run().assert_fails("none: TWICE");
+}
+
+#[test]
+fn a_job_that_is_marked_as_done_before_its_handler_is_handled_once() {
+    let worker = Poller {
+        acknowledgment: None,
+        ..Poller::new(claim("owner = 'done'", "owner IS NULL", 1))
+    };
+    let report = worker.check().faults("delay").budget(8_000).run();
+    report
+        .assert_passes("none, delay: once")
+        .assert_says_if_verbose(ASSUMPTION);
+}
+
+/// The acknowledgment leaves the lease to expire. The series has only episodes with a crash, which excuse the
+/// repetition of the first job although it had been acknowledged before them.
+#[test]
+fn a_repetition_that_no_fault_explains_is_tried_without_faults() {
+    let worker = Poller {
+        acknowledgment: Some(
+            "UPDATE job SET attempts = attempts + 1, \
+             due = CASE WHEN attempts = 0 THEN due ELSE now() + interval '100 years' END WHERE id = $1",
+        ),
+        ..Poller::new(lease("20 minutes", 1))
+    };
+    let check = worker.check().sweep(Crash).budget(8_000);
+    check.run().assert_fails("none: TWICE; crash: twice");
+}
