@@ -10,6 +10,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Row;
 use crate::schedule::Loss;
 
 /// The recorded facts about one job, or about the rows that a violated property has examined.
@@ -36,6 +37,10 @@ pub struct JobStory {
     pub searches: Vec<Search>,
     /// The state of each worker at the end of the run.
     pub workers: Vec<WorkerState>,
+    /// The rows that belong only to other jobs, each with the step that has inserted it. The search for a race
+    /// ignores them. They are not serialized.
+    #[serde(skip)]
+    pub rows_of_other_jobs: Vec<(usize, Row)>,
 }
 
 /// The outcome of the job of a [`JobStory`].
@@ -130,6 +135,8 @@ pub struct Sent {
     pub id: usize,
     /// The text in full.
     pub sql: String,
+    /// If `sql` has an `EXECUTE`, the same text with the prepared statement in its place.
+    pub prepared: Option<String>,
     /// The bound arguments.
     pub args: Vec<Datum>,
     /// The line that has sent it, if that is known. For a wrapper that sends many statements, it is the caller.
@@ -202,6 +209,8 @@ pub enum Happening {
         result: Vec<Cell>,
         /// If another worker had written the job last, the rows of other tables that the statement examined.
         related: Vec<OtherRow>,
+        /// Whether the commit of its transaction follows at once, and so has no entry of its own.
+        commits: bool,
     },
     /// The statement read a row of the story, and returned values of it.
     Receive {
@@ -225,7 +234,7 @@ pub enum Happening {
     Wait(LockWait),
     /// The statement failed with this message.
     Error(String),
-    /// A transaction that had used the job committed, and not immediately after that use.
+    /// A transaction that had used the job committed. A commit directly after a write is a part of that write's entry.
     Commit,
     /// A transaction that had written the job was rolled back.
     Rollback,
@@ -371,6 +380,7 @@ pub struct Search {
     /// The last execution of the statement, which may precede the last write of the row.
     pub last: Act,
     /// Whether the statement returns or changes the row if it runs again at the end, with its last arguments.
+    /// That is not tested for a statement that is given the keys of its rows, as in `WHERE id = $1`.
     pub would_match: bool,
     /// The executions, in the order in which these periods began.
     pub periods: Vec<Period>,
@@ -480,8 +490,7 @@ pub struct WorkerState {
     pub restarts: usize,
     /// The time at which its next timer is due, if it has one.
     pub next_timer: Option<i64>,
-    /// The statements that it has sent several times since the job was added, and also in the second half
-    /// of that time. If there are none, this is its last statement.
+    /// The statements that it [still repeats](Activity::is_repeated). If there are none, this is its last statement.
     pub recent: Vec<Activity>,
     /// The statements whose last execution failed, and which this instance of the worker never sent again.
     pub abandoned: Vec<Activity>,
@@ -517,6 +526,9 @@ pub struct Activity {
     pub reply: Reply,
     /// The number of executions since the job was added.
     pub count: usize,
+    /// Whether the worker has sent the statement several times since the job was added, and also in the second
+    /// half of that time.
+    pub is_repeated: bool,
 }
 
 /// The state of a connection at the end of a run.

@@ -127,6 +127,18 @@ pub fn duration(micros: i64) -> String {
     format!("{whole}.{}{unit}", fraction.trim_end_matches('0'))
 }
 
+/// Iterates over the indexes of the items that are the first or the last among those equal to them, beginning with
+/// the last. A shortened list that keeps these items loses only repetitions.
+pub(crate) fn firsts_and_lasts<T>(
+    items: &[T],
+    is_equal: impl Fn(&T, &T) -> bool,
+) -> impl Iterator<Item = usize> {
+    (0..items.len()).rev().filter(move |at| {
+        let is_same = |other: &T| is_equal(other, &items[*at]);
+        !items[at + 1..].iter().any(is_same) || !items[..*at].iter().rev().any(is_same)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

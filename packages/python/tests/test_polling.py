@@ -54,6 +54,8 @@ def test_the_contract_of_a_queue(tmp_path, role, options, status, expected):
     report = " ".join((result.stdout + result.stderr).split())
     assert result.returncode == status, report
     assert expected in report
+    # Only the run shows who has removed the job.
+    assert role != "dropping" or "(committed: delete from job: id = 1)" in report
 
 
 LEASE_QUEUE = """
@@ -165,3 +167,33 @@ def test_a_server_gets_its_job_after_an_import_that_has_not_helped(tmp_path):
     status, report = check_queue(tmp_path, source, "--real-server always --faults none")
     assert status == 0, report
     assert "continued on" in report
+
+
+READ_THEN_CLAIM = """
+import os, psycopg, time
+
+db = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+while True:
+    for (job,) in db.execute("SELECT id FROM job WHERE until = 0").fetchall():
+        db.execute("UPDATE job SET until = 1 WHERE id = %s", [job])
+        os.write(3, f"job {job} handled\\n".encode())
+    time.sleep(1)
+"""
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_server_tells_the_story_of_a_repeated_job(tmp_path):
+    status, report = check_queue(tmp_path, READ_THEN_CLAIM, "--on postgres --faults none")
+    assert status == 1, report
+    assert report.count("jobs.py:6 reads job (id = 1), and gets (id = 1)") == 2
+    assert "jobs.py:7 updates job (id = 1): until 0 → 1; commits" in report
+    assert "A real server does not show every write" in report
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_server_shows_a_run_that_does_not_end(tmp_path):
+    source = CLAIM_BY_DELETING.replace("time.sleep(1)", "")
+    status, report = check_queue(tmp_path, source, "--on postgres --faults none")
+    assert status == 3, report
+    assert "Rowlock stopped following the run after these steps" in report
+    assert "DELETE FROM job RETURNING id → 0 rows" in report

@@ -16,7 +16,7 @@ use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome, Report};
 use crate::poller::{
-    Idle, Poller, claim, finish, ids, queue, queue_with, report_handled, run, sleep,
+    Idle, Poller, claim, finish, ids, lease, queue, queue_with, report_handled, run, sleep,
 };
 
 type Values = BTreeMap<String, Datum>;
@@ -404,4 +404,125 @@ fn a_poll_on_an_old_snapshot_still_runs() {
     losing(worker.add_to(queue(), 1))
         .assert_says("the snapshot of the transaction is older")
         .assert_omits("has not run since");
+}
+
+/// Returns the report on a worker that sends these statements every ten minutes, and so never takes a job.
+fn story_of_polls(setup: &str, statements: &'static [&'static str]) -> Report {
+    let worker = Poller {
+        maintenance: statements,
+        idle: Idle::Sleep(600.0),
+        ..Poller::new("SELECT 1 WHERE false")
+    };
+    losing(worker.add_to(queue_with(setup), 1))
+}
+
+#[test]
+fn a_condition_has_the_values_that_its_functions_have_returned() {
+    const SETUP: &str = "
+        CREATE FUNCTION job_now() RETURNS timestamptz LANGUAGE sql STABLE AS 'SELECT now()';
+        CREATE FUNCTION limit_of(n int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN n + 7; END'";
+    const POLLS: &[&str] = &[
+        "SELECT id FROM job WHERE due > job_now() + interval '1 day'",
+        "SELECT id FROM job WHERE created > clock_timestamp() + interval '1 day'",
+        "SELECT id FROM job WHERE attempts > limit_of(attempts)",
+    ];
+    story_of_polls(SETUP, POLLS)
+        .assert_says("false: due (+0 s) > +24 h")
+        .assert_says("false: created (+0 s) > +24 h")
+        .assert_says("false: attempts (0) > 7 (computed from attempts = 0)")
+        .assert_omits("depend on more than the row");
+}
+
+#[test]
+fn a_story_follows_the_statements_inside_a_stored_function() {
+    const SETUP: &str = "CREATE FUNCTION take() RETURNS void LANGUAGE plpgsql AS
+        'BEGIN UPDATE job SET attempts = 1 WHERE attempts = 0; END'";
+    story_of_polls(SETUP, &["SELECT take()"])
+        .assert_says("attempts 0 → 1 (in the function take")
+        .assert_says("UPDATE job SET attempts = 1 WHERE attempts = 0")
+        .assert_says("false: attempts (1) = 0");
+}
+
+#[test]
+fn a_lateral_subquery_supplies_rows_and_a_correlated_one_only_tests_them() {
+    const POLL: &[&str] = &["SELECT next.id FROM lane, LATERAL \
+        (SELECT id FROM job WHERE attempts > lane.floor LIMIT 1) next \
+        UNION ALL SELECT floor FROM lane WHERE (SELECT count(*) FROM job WHERE id < -lane.floor) > 0"];
+    let setup = "CREATE TABLE lane (floor int); INSERT INTO lane VALUES (5)";
+    story_of_polls(setup, POLL)
+        .assert_says("false: attempts (0) > 5")
+        .assert_omits("< -5");
+}
+
+#[test]
+fn a_prepared_statement_is_shown_and_run_again_with_its_text() {
+    let worker = Poller {
+        startup: &["PREPARE take AS SELECT id FROM job", "EXECUTE take"],
+        idle: Idle::Sleep(600.0),
+        ..Poller::new("SELECT 1 WHERE false")
+    };
+    losing(worker.add_to(queue(), 1))
+        .assert_says("EXECUTE take, which runs SELECT id FROM job would match now");
+}
+
+#[test]
+fn an_update_by_id_neither_would_match_nor_precedes_the_claim() {
+    let worker = Poller {
+        maintenance: &["DELETE FROM job WHERE id = 1000"],
+        acknowledgment: Some("UPDATE job SET attempts = attempts + 1 WHERE id = $1"),
+        idle: Idle::Sleep(600.0),
+        ..Poller::new(claim("owner = 'me'", "owner IS NULL", 1))
+    };
+    let check = queue().with("handled", "job {n} succeeded");
+    let report = losing(worker.add_to(check, 1));
+    report.assert_omits("would match now");
+    let (_, searches) = report.text().split_once("Why nothing took it").unwrap();
+    assert!(searches.find("SET owner").unwrap() < searches.find("id = 1000").unwrap());
+}
+
+#[test]
+fn a_commit_directly_before_a_crash_is_stated() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "BEGIN").await?;
+            let jobs = ids(db, &claim("attempts = 1", "attempts = 0", 1), &[]).await?;
+            run(db, "COMMIT").await?;
+            for job in jobs {
+                finish(&process, db, job).await?;
+            }
+            sleep(&process, 600.0).await;
+        }
+    }
+    let report = queue().workers(main).sweep(Crash).run();
+    report.assert_says("FAULT: crashes");
+    let claim = report
+        .text()
+        .lines()
+        .find(|it| it.contains("attempts 0 → 1"));
+    assert!(claim.unwrap().ends_with("; commits"));
+}
+
+#[test]
+fn a_lease_expires_although_the_delayed_worker_loads_its_job_with_a_limit() {
+    async fn main(process: Process) -> Outcome {
+        let take = lease("30 seconds", 1);
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for job in ids(db, &take, &[]).await? {
+                sleep(&process, 1.0).await;
+                ids(db, "SELECT id FROM job WHERE id = $1 LIMIT 1", &[&job]).await?;
+                report_handled(&process, job);
+                ids(db, "UPDATE job SET due = NULL WHERE id = $1", &[&job]).await?;
+            }
+            sleep(&process, 5.0).await;
+        }
+    }
+    queue()
+        .workers(main)
+        .at_most_once(HANDLED)
+        .sweep(Delay)
+        .run()
+        .assert_says("only because the clock had advanced")
+        .assert_omits("Check then");
 }

@@ -7,22 +7,14 @@ use rowlock_model::verdict::Violation;
 
 use super::{Listing, MAX_LINES, MIN_LINES};
 use crate::frame::Frame;
-use crate::layout::pluralize;
+use crate::layout::{firsts_and_lasts, pluralize};
 use crate::style::paint;
 use crate::terminal::RenderOptions;
 
 /// Returns the indexes of the last `count` steps that are worth showing, beginning with the last. Of the
 /// steps that are equal, as the rounds of a loop are, only the first and the last are.
 fn telling_steps<T>(steps: &[T], count: usize, is_equal: impl Fn(&T, &T) -> bool) -> Vec<usize> {
-    let is_telling = |at: &usize| {
-        let has_equal = |others: &[T]| others.iter().any(|other| is_equal(other, &steps[*at]));
-        !has_equal(&steps[at + 1..]) || !has_equal(&steps[..*at])
-    };
-    (0..steps.len())
-        .rev()
-        .filter(is_telling)
-        .take(count)
-        .collect()
+    firsts_and_lasts(steps, is_equal).take(count).collect()
 }
 
 /// Renders the end of a [stopped run](rowlock_model::verdict::Exploration::stopped_run), or in verbose mode

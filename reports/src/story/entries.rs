@@ -1,5 +1,6 @@
 //! The first part of a story: what happened to the job.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 use rowlock_model::schedule::Loss;
@@ -9,7 +10,7 @@ use rowlock_model::story::{
 
 use super::Page;
 use super::words::{place, time};
-use crate::layout::{padding, pluralize, width};
+use crate::layout::{firsts_and_lasts, padding, pluralize, width};
 
 /// The greatest number of entries in a cycle that is collapsed, and the least number of its rounds.
 const CYCLE_MAX: usize = 12;
@@ -86,21 +87,37 @@ fn collapse(mut entries: &[Entry]) -> Vec<Item<'_>> {
     items
 }
 
-/// Keeps about `limit` items: the first two, the faults, and those at the end.
+/// Leaves out repetitions until about `limit` entries remain. The first and the last entry of each kind always
+/// remain, because any of them can be the decisive one. Those of each worker are preferred next, and then the latest.
 fn shorten(items: Vec<Item<'_>>, limit: usize) -> Vec<Item<'_>> {
     if items.len() <= limit.saturating_add(1) {
         return items;
     }
-    let end = items.len() - (limit - 2);
-    let mut faults = 0;
+    let entries = items
+        .iter()
+        .enumerate()
+        .filter_map(|(at, item)| match item {
+            Item::Entry(entry) => Some((at, *entry)),
+            _ => None,
+        });
+    let (positions, entries): (Vec<usize>, Vec<&Entry>) = entries.unzip();
+    let mut chosen = BTreeSet::from_iter(firsts_and_lasts(&entries, |a, b| is_alike(a, b)));
+    let of_workers = firsts_and_lasts(&entries, |a, b| a.worker == b.worker && is_alike(a, b));
+    for at in of_workers.chain((0..entries.len()).rev()) {
+        if chosen.len() >= limit {
+            break;
+        }
+        chosen.insert(at);
+    }
+    let chosen = BTreeSet::from_iter(chosen.into_iter().map(|at| positions[at]));
     let mut kept = Vec::new();
     for (at, item) in items.into_iter().enumerate() {
-        let is_fault =
-            matches!(item, Item::Entry(entry) if matches!(entry.what, Happening::Fault(_)));
-        faults += usize::from(is_fault);
-        // Rounds refer to the entries before them, which may be gone.
-        let is_orphan = matches!(item, Item::Rounds { length, .. } if at > 2 && at < end + length);
-        if !is_orphan && (at < 2 || at >= end || (is_fault && faults <= 3)) {
+        let is_kept = match item {
+            // Rounds refer to the entries before them.
+            Item::Rounds { length, .. } => (at - length..at).all(|at| chosen.contains(&at)),
+            _ => chosen.contains(&at),
+        };
+        if is_kept {
             kept.push(item);
         } else if let Some(Item::Gap(count)) = kept.last_mut() {
             *count += item.count();
@@ -269,6 +286,7 @@ impl Page<'_> {
                 writes,
                 other_jobs,
                 result,
+                commits,
                 ..
             } => {
                 let mut parts = Vec::from_iter(writes.iter().map(|write| self.write(write)));
@@ -281,6 +299,7 @@ impl Page<'_> {
                 if !result.is_empty() {
                     parts.push(format!("returns ({})", self.words.cells(result)));
                 }
+                parts.extend(commits.then(|| "commits".to_owned()));
                 parts.join("; ")
             }
             Happening::Receive {
@@ -493,8 +512,11 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_keeps_its_beginning_its_faults_and_its_end() {
-        let entries = entries("abcd!efghij");
-        assert_eq!(outline(&shorten(collapse(&entries), 5)), "ab(2)!(3)hij");
+    fn a_long_list_loses_only_repetitions() {
+        let shortened = |kinds, limit| outline(&shorten(collapse(&entries(kinds)), limit));
+        assert_eq!(shortened("abcd!efghij", 5), "abcd!efghij");
+        // `c` is the claim, after which heartbeats and reads alternate irregularly.
+        assert_eq!(shortened("arrchrhhrhrrhhhrh", 6), "ar(1)ch(10)rh");
+        assert_eq!(shortened("arrchrhhrhrrhhhrh", 8), "ar(1)ch(8)hhrh");
     }
 }

@@ -169,9 +169,14 @@ impl Words {
         }
     }
 
-    /// Returns a statement on one line, followed by its arguments.
+    /// Returns a statement on one line, followed by its arguments. An `EXECUTE` comes with the prepared statement.
     pub(crate) fn statement(self, sent: &Sent) -> String {
-        let sql = self.sql(&sent.sql);
+        let mut sql = self.sql(&sent.sql);
+        sql.extend(
+            sent.prepared
+                .iter()
+                .map(|it| format!(", which runs {}", self.sql(it))),
+        );
         if sent.args.is_empty() {
             return sql;
         }

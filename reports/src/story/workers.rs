@@ -103,7 +103,6 @@ impl Page<'_> {
         let story = self.story;
         let searches = story.searches.iter().take(self.limits.searches);
         let listed = Vec::from_iter(searches.map(|search| search.last.statement.id));
-        let is_repeated = |count: usize, micros: i64| count > 1 && micros >= story.end.micros / 2;
         let mut above = Vec::new();
         let mut others = Vec::new();
         for activity in &worker.recent {
@@ -115,7 +114,7 @@ impl Page<'_> {
             if worker.connections.iter().any(waits) {
                 continue;
             }
-            if !is_repeated(activity.count, act.at.micros) {
+            if !activity.is_repeated {
                 others.push(format!(
                     "sent its last statement at {when}: {statement}; result: {reply}"
                 ));

@@ -29,8 +29,50 @@ type Explain = dyn Fn(&Row) -> Explanation;
 pub struct Explanation {
     /// What the scan does with the row.
     pub reason: Reason,
-    /// Whether the conditions read a row of an enclosing query, as in a correlated subquery.
+    /// Whether the scan belongs to a correlated subquery in an expression, and so tests the rows of another
+    /// scan. That is not so for a `LATERAL` subquery, which supplies rows.
     pub is_correlated: bool,
+    /// Whether the condition that rejects the row was evaluated with the results that a stored function or
+    /// `clock_timestamp()` has returned during the scan. [`ScanPredicate::evaluate`] does not use those.
+    pub needs_calls: bool,
+    /// The conditions that restrict a column to certain values.
+    pub equalities: Vec<Equality>,
+}
+
+impl Explanation {
+    /// Returns whether this explanation is consistent with the result of [`ScanPredicate::evaluate`] for its row.
+    pub fn agrees_with(&self, result: &PredicateResult) -> bool {
+        self.needs_calls || self.reason.is_match() == result.is_some()
+    }
+}
+
+/// A condition that restricts a column to values which do not depend on the row, such as `id = $1` or `id IN (1, 2)`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Equality {
+    /// The position of the column in the stored row.
+    pub column: usize,
+    /// Whether the values come from another row or from a subquery.
+    pub is_joined: bool,
+    /// Whether the explained row has one of the values.
+    pub is_true: bool,
+}
+
+impl Equality {
+    /// Returns the column that a comparison restricts to certain values, if it does. The operands and the operator
+    /// are as in a [`FailedTest`].
+    pub fn column_of((left, operator, right): &(Term, String, Option<Term>)) -> Option<usize> {
+        let column = match (left, right.as_ref()?) {
+            (Term::Column(column, _), Term::List(_)) => column,
+            (Term::Column(column, _), Term::Value(_, read))
+            | (Term::Value(_, read), Term::Column(column, _))
+                if read.is_empty() =>
+            {
+                column
+            }
+            _ => return None,
+        };
+        ["=", "IN"].contains(&operator.as_str()).then_some(*column)
+    }
 }
 
 /// What a scan does with a row. A column is given by its position in the stored row.
@@ -55,8 +97,8 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Returns whether [`ScanPredicate::evaluate`] has a result for a row with this reason.
-    pub fn is_match(&self) -> bool {
+    /// Returns whether a row with this reason may be a part of the scan's result.
+    fn is_match(&self) -> bool {
         matches!(self, Reason::Passes | Reason::Undecided(_))
     }
 }

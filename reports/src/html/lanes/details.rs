@@ -23,6 +23,9 @@ pub(super) fn entry(story: &JobStory, entry: &Entry) -> Markup {
         @if let Some(sent) = &entry.statement {
             h2 { "SQL" }
             pre.sql { (text::sql(&text::unindent(&sent.sql))) }
+            @if let Some(sql) = &sent.prepared {
+                pre.sql { (text::sql(&text::unindent(sql))) }
+            }
             @if !sent.args.is_empty() {
                 @let values = sent.args.iter().map(|value| WORDS.datum(value));
                 p.call { "Arguments: " code { (Vec::from_iter(values).join(", ")) } }

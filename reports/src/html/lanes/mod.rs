@@ -331,6 +331,7 @@ mod tests {
             other_jobs: 0,
             result: Vec::new(),
             related: Vec::new(),
+            commits: true,
         };
         let mut claim = entry(moment(2, 0), write);
         claim.statement = Some(Sent {

@@ -119,6 +119,11 @@ impl ActiveExploration {
         recorder.evidence.stacks.clone_from(&violation.stacks);
         recorder.evidence.is_of_workers = story::telling(violation).is_some();
         recorder.evidence.cause = story::cause(violation);
+        if let Some(story) = &violation.story {
+            recorder
+                .rows_of_other_jobs
+                .clone_from(&story.rows_of_other_jobs);
+        }
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| violation.property == *anomaly);
         let replayed = self

@@ -56,6 +56,8 @@ pub struct Recorder {
     /// What is known about the violation besides the reads and writes of this run, such as its call
     /// stacks and the statement after which a pause causes it.
     evidence: Evidence,
+    /// See [`JobStory::rows_of_other_jobs`](rowlock_model::story::JobStory::rows_of_other_jobs).
+    rows_of_other_jobs: Vec<(usize, rowlock_model::Row)>,
     /// The indexes of the steps that start a statement which uses no user table, sequence or lock,
     /// such as one that only reads a setting. They become [`Trace::local_steps`].
     local_steps: Vec<usize>,
@@ -159,7 +161,7 @@ impl Recorder {
                 let server = Server::Simulated([initial, &last]);
                 let mut log = Accesses::new(rerun.events, history, &tables, &self.times, server);
                 log.before_advances = self.before_advances;
-                cause::focus(&input, &trace, &mut log);
+                cause::focus(&input, &self.rows_of_other_jobs, &mut log);
                 let simulated = Some((&mut rerun, &self.side_effects));
                 let mut found = cause::derive(&input, self.evidence, &trace, &log, simulated);
                 let inner = |blame| self.routines.find(blame, &found.cause, &log);

@@ -82,6 +82,7 @@ pub(crate) use self::field_types::{FieldUse, SeenFieldTypes};
 pub(crate) use self::foreign_key::RowEvent;
 pub(crate) use self::info::{PlanInfo, locking_command_name, may_return_time};
 pub(super) use self::routine::{FrameEnd, tag_in_function};
+use self::scan_predicate::{Callee, TracedCall};
 pub(crate) use self::table_locks::{CacheKey, Preparation, analysis_locks};
 pub(crate) use self::view::{view, view_name};
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SystemColumn};
@@ -156,6 +157,10 @@ pub(super) struct Exec<'e> {
     reads_recorded_elsewhere: bool,
     /// The running query blocks, if their reads are being traced.
     blocks: Vec<traces::BlockTrace>,
+    /// The results that functions have returned while any of `blocks` was running.
+    traced_calls: Vec<TracedCall>,
+    /// Whether a correlated subquery in an expression is running.
+    is_in_correlated_subquery: bool,
     /// The tables whose `BEFORE` statement triggers the running statement has fired. Foreign key
     /// actions are part of the statement and fire them only once.
     statement_fired: Vec<(RelId, trigger::TriggerOp)>,
@@ -221,6 +226,8 @@ impl<'e> Exec<'e> {
             rechecks: Vec::new(),
             reads_recorded_elsewhere: false,
             blocks: Vec::new(),
+            traced_calls: Vec::new(),
+            is_in_correlated_subquery: false,
             statement_fired: Vec::new(),
             runs_deferred: false,
             triggering: Vec::new(),
@@ -292,7 +299,11 @@ impl expr::Host for Exec<'_> {
     type Error = Stop;
 
     fn call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
-        self.function(function, args)
+        let result = self.function(function, args)?;
+        if function == HostFunction::ClockTimestamp {
+            self.trace_call(Callee::Host(function), args, &result);
+        }
+        Ok(result)
     }
 
     fn call_user_function(
@@ -301,7 +312,9 @@ impl expr::Host for Exec<'_> {
         types: &[Type],
         args: &[Value],
     ) -> Result<Value, Stop> {
-        self.call_routine(routine, types, args)
+        let result = self.call_routine(routine, types, args)?;
+        self.trace_call(Callee::Stored(routine.id), args, &result);
+        Ok(result)
     }
 
     fn subquery_rows(&mut self, plan: &SubPlan, scope: &Scope<'_>) -> Result<Arc<[Row]>, Stop> {
@@ -323,14 +336,18 @@ impl expr::Host for Exec<'_> {
             SubqueryKind::Scalar | SubqueryKind::Row => 0.0,
         };
         self.ignores_order = plan.kind != SubqueryKind::Rows || !self.info.has_array_subquery;
-        self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
+        let was_correlated = self.is_in_correlated_subquery;
+        self.is_in_correlated_subquery |= !plan.uncorrelated;
+        let result = self.query(&plan.query, OuterScope::nested_in(scope), &mut |_, row| {
             rows.push(row);
             Ok(if rows.len() >= max_rows {
                 Flow::Done
             } else {
                 Flow::Continue
             })
-        })?;
+        });
+        self.is_in_correlated_subquery = was_correlated;
+        result?;
         let rows: Arc<[Row]> = rows.into();
         if plan.uncorrelated {
             if self.init_plan_results.len() <= index {

@@ -10,7 +10,10 @@ use rowlock_engine::trace::{PredicateResult, ScanPredicate};
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
+use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
+use rowlock_sql_postgres::plan::types::Type;
 
+use self::explain::Explainer;
 use super::bound::{BoundRow, OuterScope};
 use super::order::RowComparator;
 use super::partition::to_ancestor_row;
@@ -60,22 +63,61 @@ struct CapturedPredicate {
     init_plan_results: Vec<Option<Arc<[Row]>>>,
 }
 
+/// A function whose result cannot be computed from a captured predicate.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Callee {
+    Host(HostFunction),
+    Stored(RoutineId),
+}
+
+/// A call that was made during a scan, with its result.
+#[derive(Clone)]
+pub(super) struct TracedCall {
+    pub(super) callee: Callee,
+    pub(super) args: Vec<Value>,
+    pub(super) result: Value,
+}
+
+/// Evaluates the expressions of a captured predicate.
+struct Evaluator<'a> {
+    predicate: &'a CapturedPredicate,
+    /// The calls whose results may be used. Only an explanation has any, because the same call could have
+    /// another result in a run with other rows.
+    calls: &'a [TracedCall],
+    /// Selects one of the results of a call that has had several, as `clock_timestamp()` does. A call with
+    /// fewer results gives its last.
+    variant: usize,
+    /// Whether a call has had a result after the selected one.
+    has_more_variants: bool,
+}
+
 fn not_evaluable() -> DbError {
     DbError::unsupported("an expression that depends on more than the row", None)
 }
 
-impl Host for &CapturedPredicate {
+impl Host for Evaluator<'_> {
     type Error = DbError;
 
-    fn call(&mut self, function: HostFunction, _: &[Value]) -> Result<Value, DbError> {
-        let cached = self.calls.iter().find(|(called, _)| *called == function);
-        cached
-            .map(|(_, value)| value.clone())
-            .ok_or_else(not_evaluable)
+    fn call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, DbError> {
+        let mut constant = self.predicate.calls.iter();
+        match constant.find(|(called, _)| *called == function) {
+            Some((_, value)) => Ok(value.clone()),
+            None => self.traced_result(Callee::Host(function), args),
+        }
+    }
+
+    fn call_user_function(
+        &mut self,
+        routine: &Arc<Routine>,
+        _: &[Type],
+        args: &[Value],
+    ) -> Result<Value, DbError> {
+        self.traced_result(Callee::Stored(routine.id), args)
     }
 
     fn subquery_rows(&mut self, plan: &SubPlan, _: &Scope<'_>) -> Result<Arc<[Row]>, DbError> {
         let cached = self
+            .predicate
             .init_plan_results
             .get(plan.id.0 as usize)
             .cloned()
@@ -97,7 +139,7 @@ impl CapturedPredicate {
     fn observe(&self, row: &Row) -> PredicateResult {
         let mut open: Vec<&Expr> = self.others.iter().collect();
         for test in &self.tests {
-            match self.value(test, row, 0, None) {
+            match self.value(test, row) {
                 Some(Value::Bool(true)) => {}
                 Some(_) => return None,
                 None => open.push(test),
@@ -105,9 +147,7 @@ impl CapturedPredicate {
         }
         if let Some(Cutoff { keys, order, last }) = &self.cut {
             let of = |row| -> Option<Vec<Value>> {
-                keys.iter()
-                    .map(|key| self.value(key, row, 0, None))
-                    .collect()
+                keys.iter().map(|key| self.value(key, row)).collect()
             };
             match of(row).zip(last.as_ref().and_then(of)) {
                 // Among rows that tie in the sort order, any is a valid result.
@@ -128,24 +168,57 @@ impl CapturedPredicate {
         )
     }
 
-    /// Evaluates an expression for a row. Returns `None` if the row does not determine it. `outer`
+    /// Evaluates an expression for a row. Returns `None` if the row does not determine it.
+    fn value(&self, e: &Expr, row: &Row) -> Option<Value> {
+        Evaluator::new(self, &[], 0).value(e, row, 0, None)
+    }
+}
+
+impl<'a> Evaluator<'a> {
+    fn new(predicate: &'a CapturedPredicate, calls: &'a [TracedCall], variant: usize) -> Self {
+        Evaluator {
+            predicate,
+            calls,
+            variant,
+            has_more_variants: false,
+        }
+    }
+
+    fn traced_result(&mut self, callee: Callee, args: &[Value]) -> Result<Value, DbError> {
+        let equal = self.calls.iter();
+        let equal = equal.filter(|call| call.callee == callee && call.args == args);
+        let mut results = Vec::from_iter(equal.map(|call| &call.result));
+        results.dedup();
+        self.has_more_variants |= self.variant + 1 < results.len();
+        let result = results.get(self.variant).or(results.last());
+        result.copied().cloned().ok_or_else(not_evaluable)
+    }
+
+    /// Evaluates an expression for a row. Returns `None` if that needs anything unknown. `outer`
     /// holds the levels before `depth`.
-    fn value(&self, e: &Expr, row: &Row, depth: usize, outer: Option<&Scope<'_>>) -> Option<Value> {
-        let level = &self.levels[depth];
-        let is_own = depth + 1 == self.levels.len();
+    fn value(
+        &mut self,
+        e: &Expr,
+        row: &Row,
+        depth: usize,
+        outer: Option<&Scope<'_>>,
+    ) -> Option<Value> {
+        let predicate = self.predicate;
+        let level = &predicate.levels[depth];
+        let is_own = depth + 1 == predicate.levels.len();
         let mut rows: Vec<&[Value]> = level.rows.iter().map(|row| &row[..]).collect();
         if is_own {
-            rows[self.entry] = row;
+            rows[predicate.entry] = row;
         }
         let scope = Scope {
             rows: &rows,
             group: &level.group,
             windows: &[],
-            params: &self.params,
+            params: &predicate.params,
             outer,
         };
         if is_own {
-            Some(expr::eval(e, &scope, &mut &*self).ok()?.into_owned())
+            Some(expr::eval(e, &scope, self).ok()?.into_owned())
         } else {
             self.value(e, row, depth + 1, Some(&scope))
         }
@@ -202,24 +275,31 @@ impl walk::Visitor for References {
 }
 
 impl Exec<'_> {
-    /// Returns the predicate of a scan for each stored table that its entry represents.
+    /// Returns the predicate of a scan for each stored table that its entry represents. `calls` were made
+    /// during the scan.
     pub(super) fn conditions(
         &mut self,
         source: &Source,
         search: &ScanState,
         cutoff: Option<&Cutoff>,
         outer: OuterScope<'_>,
+        calls: &Rc<[TracedCall]>,
     ) -> Vec<(u32, ScanPredicate)> {
         let captured = Rc::new(self.capture_predicate(source, search, cutoff, outer));
         let debug_text = format!("{captured:?}");
         let condition = |map: Option<&[usize]>| {
             let captured = Rc::clone(&captured);
             let map = map.map(<[usize]>::to_vec);
-            let explained = (Rc::clone(&captured), map.clone());
+            let explained = Explainer {
+                predicate: Rc::clone(&captured),
+                map: map.clone(),
+                calls: Rc::clone(calls),
+                is_in_correlated_subquery: self.is_in_correlated_subquery,
+            };
             ScanPredicate::new(&debug_text, move |row| {
                 captured.observe(&to_ancestor_row(map.as_deref(), row))
             })
-            .explained_by(move |row| explained.0.explain(explained.1.as_deref(), row))
+            .explained_by(move |row| explained.explain(row))
         };
         let entry = &source.range[search.entry];
         match (&entry.members, &entry.kind) {

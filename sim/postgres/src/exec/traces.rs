@@ -5,6 +5,8 @@
 //! turn out to have a newer version. A block that has to wait emits nothing, because it is rerun
 //! under the same snapshot.
 
+use std::rc::Rc;
+
 use rowlock_engine::trace::{Cascade, ScanVisibility, TraceEvent, TracedScan};
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::expr::{Aggregate, AggregateFunction, Expr};
@@ -12,7 +14,7 @@ use rowlock_sql_postgres::plan::query::{LockWaitPolicy, Query, RowLock, Select, 
 
 use super::bound::{BoundRow, OuterScope};
 use super::order::RowComparator;
-use super::scan_predicate::{Cutoff, ScanState, sort_columns};
+use super::scan_predicate::{Callee, Cutoff, ScanState, TracedCall, sort_columns};
 use super::write::RowWriteResult;
 use super::{Exec, Flow, Stop};
 use crate::{LockOutcome, RelId, Store, VersionId};
@@ -36,6 +38,8 @@ pub(super) struct BlockTrace {
     /// The input rows that the block reached last in its sort order, in the versions that were
     /// sorted.
     reached: Vec<BoundRow>,
+    /// The calls that were made while the block ran. They are filled in when it ends.
+    calls: Vec<TracedCall>,
 }
 
 impl BlockTrace {
@@ -47,6 +51,7 @@ impl BlockTrace {
             skipped: Vec::new(),
             rechecked: Vec::new(),
             reached: Vec::new(),
+            calls: Vec::new(),
         }
     }
 }
@@ -79,8 +84,14 @@ impl Exec<'_> {
         run: &mut dyn FnMut(&mut Exec<'_>) -> Result<Flow, Stop>,
     ) -> Result<Flow, Stop> {
         self.blocks.push(BlockTrace::new(source));
+        let first_call = self.traced_calls.len();
         let result = run(self);
-        let block = self.blocks.pop().expect("the block was pushed above");
+        let mut block = self.blocks.pop().expect("the block was pushed above");
+        block.calls = if self.blocks.is_empty() {
+            std::mem::take(&mut self.traced_calls)
+        } else {
+            self.traced_calls[first_call..].to_vec()
+        };
         if matches!(result, Err(Stop::Wait)) {
             return result;
         }
@@ -147,11 +158,12 @@ impl Exec<'_> {
         let skipped = |TracedRow { table, row, .. }| TraceEvent::Skipped { table, row };
         let mut traces: Vec<TraceEvent> = block.reads.into_iter().map(read).collect();
         traces.extend(block.skipped.into_iter().map(skipped));
+        let calls = Rc::from(block.calls);
         for search in &block.searches {
             let mut locks = locks.iter();
             let skips = locks
                 .any(|lock| lock.entry == search.entry && lock.wait_policy == LockWaitPolicy::Skip);
-            for (table, condition) in self.conditions(source, search, cut, outer) {
+            for (table, condition) in self.conditions(source, search, cut, outer, &calls) {
                 let is_here =
                     |traced: &&TracedRow| traced.entry == search.entry && traced.table == table;
                 let rechecked = block.rechecked.iter().filter(is_here);
@@ -167,6 +179,18 @@ impl Exec<'_> {
         }
         for trace in traces {
             self.store.world.trace.push(self.session, trace);
+        }
+    }
+
+    /// Records the result of a function, so that a condition which calls it can be explained later.
+    #[inline]
+    pub(super) fn trace_call(&mut self, callee: Callee, args: &[Value], result: &Value) {
+        if !self.blocks.is_empty() {
+            self.traced_calls.push(TracedCall {
+                callee,
+                args: args.to_vec(),
+                result: result.clone(),
+            });
         }
     }
 

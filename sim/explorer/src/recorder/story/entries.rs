@@ -33,9 +33,11 @@ impl<'a> Narrator<'a> {
         for at in 0..self.run.calls.len() {
             entries.extend(self.entries_of_call(at, &mut knowledge));
         }
-        let ends = knowledge.transactions.iter();
-        let ends = ends.filter_map(|(at, used)| self.end_of_transaction(*at, *used, &entries));
-        entries.extend(Vec::from_iter(ends));
+        let mut ends = Vec::new();
+        for (transaction, used) in knowledge.transactions {
+            ends.extend(self.end_of_transaction(transaction, used, &mut entries));
+        }
+        entries.extend(ends);
         entries.extend(self.events());
         let first = entries.iter().map(|entry| entry.at.step).min();
         let start = first.unwrap_or(self.start).min(self.start);
@@ -213,6 +215,7 @@ impl<'a> Narrator<'a> {
             other_jobs: BTreeSet::from_iter(jobs.filter(|job| Some(**job) != self.job)).len(),
             result,
             related,
+            commits: false,
         }
     }
 
@@ -258,7 +261,7 @@ impl<'a> Narrator<'a> {
                 .all(|(scan, _)| scan.predicate.evaluate(image).is_some());
             let is_write = |(_, routine): &&(_, Routine<'_>)| {
                 let inner = routine.and_then(|it| it.body.get(it.span.clone()));
-                let sql = inner.unwrap_or(&call.statement.sql);
+                let sql = inner.unwrap_or(call.sql());
                 let mut parts = Statement::batch(sql, run.log.dialect);
                 parts.any(|part| !part.writes().is_empty())
             };
@@ -303,13 +306,14 @@ impl<'a> Narrator<'a> {
         })
     }
 
-    /// Describes the end of a transaction whose call `last` was the last to use a row of the story, unless it
-    /// follows at once and undoes nothing.
+    /// Describes the end of a transaction whose call `last` was the last to use a row of the story. The end of one
+    /// that has written is always stated, but a commit directly after a write is added to that write in `entries`.
+    /// The end of one that has only read is left out if it follows at once.
     fn end_of_transaction(
         &self,
         transaction: usize,
         (last, has_written): (usize, bool),
-        entries: &[Entry],
+        entries: &mut [Entry],
     ) -> Option<Entry> {
         let run = self.run;
         let (step, call) = run.transactions[transaction].end?;
@@ -324,10 +328,26 @@ impl<'a> Narrator<'a> {
         let is_late = self.moment(step).micros > self.moment(used.end).micros
             || entries.iter().any(|entry| between.contains(&entry.at.step))
             || between.clone().any(has_event);
-        let what = if run.transactions[transaction].is_committed {
-            is_late.then_some(Happening::Commit)?
+        if !is_late && !has_written {
+            return None;
+        }
+        let is_committed = run.transactions[transaction].is_committed;
+        let last_entry = entries.iter_mut().rfind(|entry| {
+            (used.start..=used.end).contains(&entry.at.step)
+                && entry.worker == used.worker()
+                && entry.connection == Some(used.sender.connection)
+        });
+        if is_committed
+            && !is_late
+            && let Some(Happening::Write { commits, .. }) = last_entry.map(|entry| &mut entry.what)
+        {
+            *commits = true;
+            return None;
+        }
+        let what = if is_committed {
+            Happening::Commit
         } else {
-            (is_late || has_written).then_some(Happening::Rollback)?
+            Happening::Rollback
         };
         let mut entry = self.entry_of(&run.calls[call], step, what);
         // The server rolls back the transaction of a session that has ended.

@@ -410,7 +410,7 @@ impl Log {
             let mut traces = step.traces.iter();
             let is_late_write =
                 at > known && traces.any(|(_, event)| matches!(event, TraceEvent::Write { .. }));
-            let pattern = pattern(statement, self.dialect);
+            let pattern = pattern(&statement.sql, &statement.args, self.dialect);
             let numbers = small_numbers(statement, self.dialect);
             if seen.insert((pattern.clone(), numbers, is_late_write)) && at > known {
                 let count = counts.entry(pattern).or_default();

@@ -2,7 +2,8 @@
 //!
 //! * `log` replays the whole run, and keeps a small record of each step instead of the server's state.
 //! * `run` indexes that log by statement, transaction and row. `statements` tells the statements apart, and
-//!   `values` converts rows and conditions into the types of a story.
+//!   `values` converts rows and conditions into the types of a story. `lookups` recognizes the statements that
+//!   are given the keys of their rows.
 //! * `subject` finds the rows that the story follows.
 //! * `entries`, `searches` and `workers` derive the three parts.
 //! * `takeover` has the only rule that names a cause. Do not add another: such rules have not carried over to
@@ -10,6 +11,7 @@
 
 mod entries;
 mod log;
+mod lookups;
 mod run;
 mod searches;
 mod statements;
@@ -253,6 +255,7 @@ fn derive(
             Vec::new()
         },
         workers: narrator.workers(),
+        rows_of_other_jobs: narrator.rows_of_other_jobs(),
     }
 }
 

@@ -11,7 +11,7 @@ use rowlock_model::story::{ConnectionName, Source};
 use rowlock_model::{Outcome, QueryResult, Row, Value};
 
 use super::log::{Log, connection_name};
-use super::statements::{Senders, mentions, pattern, small_numbers};
+use super::statements::{PreparedStatements, Resolved, Senders, pattern, small_numbers};
 use crate::recorder::tables::Tables;
 
 /// A value that more rows than this have in one column is not used to look for the source of a result.
@@ -23,6 +23,7 @@ pub(super) type Routine<'a> = Option<&'a RoutineStatement>;
 /// One execution of a statement, which takes several steps if it waits.
 pub(super) struct Call<'a> {
     pub(super) statement: &'a Statement,
+    pub(super) resolved: Option<Resolved>,
     pub(super) connection: usize,
     pub(super) sender: ConnectionName,
     /// Its first step and its last.
@@ -100,6 +101,13 @@ impl Call<'_> {
         &self.sender.worker
     }
 
+    /// Returns the text that the server has run, in which a prepared statement replaces its `EXECUTE`.
+    pub(super) fn sql(&self) -> &str {
+        self.resolved
+            .as_ref()
+            .map_or(&*self.statement.sql, |it| &it.sql)
+    }
+
     /// Returns whether it is SQL from a worker, as opposed to a protocol message or SQL from the producer.
     pub(super) fn is_work(&self) -> bool {
         self.worker() != ENQUEUE && self.statement.kind == StatementKind::Sql
@@ -171,14 +179,18 @@ impl<'a> Run<'a> {
         // The latest call and the open transaction of each connection.
         let mut latest: BTreeMap<usize, usize> = BTreeMap::new();
         let mut open: BTreeMap<usize, usize> = BTreeMap::new();
+        let mut prepared: BTreeMap<usize, PreparedStatements> = BTreeMap::new();
         for (at, step) in self.log.steps.iter().enumerate() {
             let event = &step.event;
             if let Some(connection) = step.connection.filter(|_| event.action().is_none()) {
                 if let Some(statement) = &event.statement {
                     latest.insert(connection, self.calls.len());
                     let transaction = self.transaction(&mut open, connection);
+                    let has_failed = matches!(event.outcome, Some(Outcome::Failed(_)));
+                    let session = prepared.entry(connection).or_default();
                     self.calls.push(Call {
                         statement,
+                        resolved: session.follow(&statement.sql, self.log.dialect, has_failed),
                         connection,
                         sender: connection_name(&event.actor),
                         start: at,
@@ -202,6 +214,7 @@ impl<'a> Run<'a> {
                     (call.end, call.outcome) = (at, event.outcome.as_ref());
                 }
             }
+            prepared.retain(|connection, _| !step.closed.contains(connection));
             let mut routines: Vec<&Arc<RoutineStatement>> = Vec::new();
             for (connection, event) in &step.traces {
                 let Some(&call) = latest.get(connection) else {
@@ -331,7 +344,7 @@ impl<'a> Run<'a> {
     fn identify_calls(&mut self) {
         let log = self.log;
         let calls = self.calls.iter();
-        let shapes = Vec::from_iter(calls.map(|call| shape(&call.statement.sql, log.dialect)));
+        let shapes = Vec::from_iter(calls.map(|call| shape(call.sql(), log.dialect)));
         let stack = |call: &Call<'_>| log.stacks.get(&call.start).map_or(&[][..], Vec::as_slice);
         let mut senders = Senders::default();
         // A driver sends `BEGIN` and its own queries from the same line as the user's statement.
@@ -341,7 +354,7 @@ impl<'a> Run<'a> {
             }
         }
         let sendings = Vec::from_iter(self.calls.iter().map(|call| Sending {
-            pattern: pattern(call.statement, log.dialect),
+            pattern: pattern(call.sql(), &call.statement.args, log.dialect),
             numbers: small_numbers(call.statement, log.dialect),
             source: senders.source(stack(call)),
         }));
@@ -350,17 +363,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Returns whether a call may name a row by its primary key, as opposed to choosing its rows itself.
-    pub(super) fn names_row(&self, call: &Call<'_>, chain: usize) -> bool {
-        let key = self.key(chain);
-        !key.is_empty()
-            && key
-                .iter()
-                .all(|it| mentions(call.statement, it, self.log.dialect))
-    }
-
     /// Returns the statements with which the session of a call has changed its settings before, such as its time
-    /// zone. Those from the transaction of the call follow a `BEGIN`, because they may be local to it.
+    /// zone. Those from the transaction of the call follow a `BEGIN`, because they may be local to it. The
+    /// statements that the call executes are prepared last.
     pub(super) fn settings(&self, call: &Call<'a>) -> Vec<Statement> {
         let mut before = self.log.steps[..call.start].iter();
         let opened = before.rposition(|step| step.closed.contains(&call.connection));
@@ -388,11 +393,16 @@ impl<'a> Run<'a> {
                 settings.push(Statement::new(text, other.statement.args.to_vec()));
             }
         }
+        let definitions = call.resolved.iter().flat_map(|it| &it.definitions);
+        settings.extend(definitions.map(|sql| Statement::new(&**sql, Vec::new())));
         settings
     }
 
-    pub(super) fn parsed(&self, call: &Call<'a>) -> impl Iterator<Item = sql_text::Statement<'a>> {
-        sql_text::Statement::batch(&call.statement.sql, self.log.dialect)
+    pub(super) fn parsed<'c>(
+        &self,
+        call: &'c Call<'_>,
+    ) -> impl Iterator<Item = sql_text::Statement<'c>> {
+        sql_text::Statement::batch(call.sql(), self.log.dialect)
     }
 
     /// Returns the step in which a write was committed, if it was.

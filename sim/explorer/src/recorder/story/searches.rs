@@ -14,8 +14,17 @@ use super::run::{Call, returned_rows};
 use super::subject::Narrator;
 use crate::recorder::tables::trace_as_sent;
 
-/// The rank of a statement that has named another row by its key and found it, such as the deletion of another job.
-const ROUTINE_RANK: u8 = 4;
+/// The position of a statement in the list. Only a statement that chooses its rows can find a job, so all of
+/// those precede the [lookups](super::lookups).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    WouldMatch,
+    HasFoundRows,
+    OtherSearch,
+    Lookup,
+    /// A lookup that has found another row, such as the deletion of another job.
+    Routine,
+}
 
 /// The features that the executions of one period have in common.
 #[derive(PartialEq)]
@@ -79,8 +88,8 @@ impl<'a> Narrator<'a> {
                 Some((self.rank(&search, calls), search))
             }));
             // A row without searches is reported as one that no worker has looked for.
-            if found.iter().any(|(rank, _)| *rank < ROUTINE_RANK) {
-                found.retain(|(rank, _)| *rank < ROUTINE_RANK);
+            if found.iter().any(|(rank, _)| *rank < Rank::Routine) {
+                found.retain(|(rank, _)| *rank < Rank::Routine);
             }
             searches.extend(found);
         }
@@ -102,36 +111,23 @@ impl<'a> Narrator<'a> {
             }
     }
 
-    /// Returns the position of a search in the list. A statement for another key comes last.
-    fn rank(&self, search: &Search, calls: &[&Call<'_>]) -> u8 {
+    /// Returns whether the executions of a statement are [lookups](super::lookups) in the table of a chain.
+    fn is_lookup(&self, calls: &[&Call<'_>], chain: usize) -> bool {
+        let last = calls.iter().rfind(|call| !call.scans.is_empty());
+        last.is_some_and(|call| self.run.looks_up(call, self.run.chains[chain].table))
+    }
+
+    fn rank(&self, search: &Search, calls: &[&Call<'_>]) -> Rank {
         let run = self.run;
-        let key = search.row.map_or_else(Vec::new, |row| {
-            let table = run.chains[self.chains[row]].table;
-            let columns = run.log.tables.columns(table);
-            let positions = run.log.tables.key_positions(table).into_iter();
-            positions.filter_map(|at| columns.get(at)).collect()
-        });
-        let is_for_other_key = |scan: &Scan| match &scan.finding {
-            ScanFinding::Rejected(conditions) => conditions.iter().all(|it| {
-                matches!(&it.left, Operand::Column(cell) if key.contains(&&cell.column))
-                    && matches!(it.operator.as_deref(), Some("=" | "IN"))
-            }),
-            _ => false,
-        };
-        let mut scans = search
-            .periods
-            .iter()
-            .flat_map(|it| &it.last.scans)
-            .peekable();
-        if search.would_match {
-            0
-        } else if scans.peek().is_some() && scans.all(is_for_other_key) {
-            let has_found = calls.last().is_some_and(|call| !run.used(call).is_empty());
-            if has_found { ROUTINE_RANK } else { 3 }
-        } else if calls.iter().any(|call| !run.used(call).is_empty()) {
-            1
-        } else {
-            2
+        let has_found = |call: &&Call<'_>| !run.used(call).is_empty();
+        match search.row.map(|row| self.chains[row]) {
+            Some(chain) if self.is_lookup(calls, chain) => match calls.last() {
+                Some(last) if has_found(last) && !run.names_row(last, chain) => Rank::Routine,
+                _ => Rank::Lookup,
+            },
+            _ if search.would_match => Rank::WouldMatch,
+            _ if calls.iter().any(has_found) => Rank::HasFoundRows,
+            _ => Rank::OtherSearch,
         }
     }
 
@@ -220,9 +216,14 @@ impl<'a> Narrator<'a> {
         // A statement that found the row in its last execution, and is still being sent, has missed nothing.
         let has_found = chain.is_some_and(|it| run.used(last).contains(&it));
         // If it is still being repeated, its own executions show more than a new session, which has a new snapshot.
-        let is_repeated = is_recent && calls.iter().filter(|it| it.start >= self.start).count() > 1;
+        let is_repeated = self.is_repeated(
+            last,
+            calls.iter().filter(|it| it.start >= self.start).count(),
+        );
         let is_pointless = !last.is_finished()
             || is_repeated
+            // A lookup matches the row that it names whether or not anyone should send it again.
+            || chain.is_some_and(|chain| self.is_lookup(calls, chain))
             || run
                 .calls
                 .iter()
@@ -302,15 +303,20 @@ impl<'a> Narrator<'a> {
         if call.writes.iter().any(|at| run.writes[*at].chain == chain) {
             return Vec::new();
         }
-        if call.skips.contains(&chain) {
+        let table = run.chains[chain].table;
+        // MySQL tries to lock a row before it tests the conditions. A lock is no reason if those reject the row.
+        let skipping = call.scans.iter().map(|(scan, _)| scan);
+        let skipping = skipping.filter(|scan| scan.table == table && scan.skips_locked);
+        let mut reasons = skipping
+            .filter_map(|scan| Some(scan.predicate.explain(row)?.reason))
+            .peekable();
+        if call.skips.contains(&chain)
+            && (reasons.peek().is_none()
+                || !reasons.all(|it| matches!(it, Reason::Rejected { .. })))
+        {
             return only(ScanFinding::Skipped(self.locker(call, chain)));
         }
-        let table = run.chains[chain].table;
         let is_read = call.reads.iter().any(|(read, _)| *read == chain);
-        // A lateral subquery is correlated, but it supplies rows instead of testing those of another scan.
-        let has_lateral = run
-            .parsed(call)
-            .any(|it| it.tokens().iter().any(|token| token.is("lateral")));
         // Each finding comes with a tier. Only those of the lowest tier are given, because the scans of the
         // others depend on their results, or concern other rows.
         let mut found: Vec<(u8, Scan)> = Vec::new();
@@ -318,6 +324,7 @@ impl<'a> Narrator<'a> {
             let Some(explanation) = scan.predicate.explain(row) else {
                 continue;
             };
+            let is_consistent = explanation.agrees_with(&scan.predicate.evaluate(row));
             let reason = explanation.reason;
             let tier = match &reason {
                 Reason::Rejected {
@@ -325,16 +332,10 @@ impl<'a> Narrator<'a> {
                 } => 1,
                 Reason::Unreached => 2,
                 _ => 0,
-            } + if explanation.is_correlated && !has_lateral {
-                3
-            } else {
-                0
-            };
+            } + if explanation.is_correlated { 3 } else { 0 };
             let finding = match reason {
                 _ if !self.is_visible(scan, chain, call.end) => ScanFinding::Invisible,
-                _ if reason.is_match() != scan.predicate.evaluate(row).is_some() => {
-                    ScanFinding::Unexplained
-                }
+                _ if !is_consistent => ScanFinding::Unexplained,
                 Reason::Rejected { parts, .. } => {
                     ScanFinding::Rejected(self.conditions(table, row, &parts))
                 }
@@ -372,15 +373,16 @@ impl<'a> Narrator<'a> {
     fn needs_other_rows(&self, call: &Call<'_>, chain: usize, row: &Row, scans: &[Scan]) -> bool {
         let table = self.run.chains[chain].table;
         let own = call.scans.iter().filter(|(scan, _)| scan.table == table);
-        let mut reasons = own.filter_map(|(scan, _)| Some(scan.predicate.explain(row)?.reason));
-        let has_own_reason = reasons.any(|it| {
+        let mut explanations = own.filter_map(|(scan, _)| scan.predicate.explain(row));
+        let has_function_read = call.scans.iter().any(|(_, routine)| routine.is_some());
+        let has_own_reason = explanations.any(|it| {
             matches!(
-                it,
+                it.reason,
                 Reason::Rejected {
                     is_joined: false,
                     ..
                 }
-            )
+            ) && !(it.needs_calls && has_function_read)
         });
         scans.iter().any(|scan| match scan.finding {
             ScanFinding::Rejected(_) => !has_own_reason,

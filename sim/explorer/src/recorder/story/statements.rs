@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::schedule::Statement;
-use rowlock_model::sql_text::tokens;
+use rowlock_model::sql_text::{self, tokens};
 use rowlock_model::story::Source;
 use rowlock_model::{Dialect, Value};
 
@@ -14,11 +14,10 @@ fn has_digit(text: &str) -> bool {
 
 /// Returns what the executions of one statement have in common. Numbers, times and generated names are left
 /// out, but a constant such as `'failed'` remains, because it distinguishes two uses of the same SQL.
-pub(super) fn pattern(statement: &Statement, dialect: Dialect) -> String {
+pub(super) fn pattern(sql: &str, args: &[Value], dialect: Dialect) -> String {
     let is_comment = |token: &str| token.starts_with("/*") || token.starts_with("--");
-    let words =
-        tokens(&statement.sql, dialect).filter(|it| !it.trim().is_empty() && !is_comment(it));
-    let args = statement.args.iter().filter_map(Value::as_str);
+    let words = tokens(sql, dialect).filter(|it| !it.trim().is_empty() && !is_comment(it));
+    let args = args.iter().filter_map(Value::as_str);
     let kept = words.chain(args).filter(|it| !has_digit(it) && *it != ",");
     Vec::from_iter(kept).join(" ")
 }
@@ -31,19 +30,72 @@ pub(super) fn small_numbers(statement: &Statement, dialect: Dialect) -> Vec<i32>
     numbers.filter(|number| *number < 1_000_000_000).collect()
 }
 
-/// Returns whether a statement may name a row by this value of its key: it has the value as an argument, or as a
-/// constant in a comparison or a list. A statement with a `LIMIT` chooses its rows itself, so it names none.
-pub(super) fn mentions(statement: &Statement, value: &Value, dialect: Dialect) -> bool {
-    let wanted = value.to_string();
-    let has_item = |text: &str| {
-        text.split(['\'', '"', '{', '}', ','])
-            .any(|it| it == wanted)
-    };
-    let words = Vec::from_iter(tokens(&statement.sql, dialect).filter(|it| !it.trim().is_empty()));
-    let is_constant = |pair: &[&str]| ["=", "(", "[", ","].contains(&pair[0]) && has_item(pair[1]);
-    let has_argument = statement.args.iter().any(|arg| has_item(&arg.to_string()));
-    (has_argument || words.windows(2).any(is_constant))
-        && !words.iter().any(|word| word.eq_ignore_ascii_case("limit"))
+/// The statements that one session has prepared with `PREPARE`, by their names.
+#[derive(Default)]
+pub(super) struct PreparedStatements(BTreeMap<String, Definition>);
+
+struct Definition {
+    /// The whole `PREPARE` statement.
+    sql: String,
+    body: String,
+}
+
+/// The meaning of a text that has an `EXECUTE`.
+#[derive(Debug, PartialEq)]
+pub(super) struct Resolved {
+    /// The text with the prepared statement in the place of each `EXECUTE`.
+    pub(super) sql: String,
+    /// The `PREPARE` statements that another session needs to run the original text.
+    pub(super) definitions: Vec<String>,
+}
+
+impl PreparedStatements {
+    /// Resolves the `EXECUTE` statements in `sql`, or returns `None` if it has none that are known. It also
+    /// records the `PREPARE` statements, unless the text `has_failed`.
+    pub(super) fn follow(
+        &mut self,
+        sql: &str,
+        dialect: Dialect,
+        has_failed: bool,
+    ) -> Option<Resolved> {
+        let mut texts = Vec::new();
+        let mut prepared = Vec::new();
+        let mut executed = BTreeMap::new();
+        for part in sql_text::Statement::batch(sql, dialect) {
+            let end = part.tokens().len();
+            let mut text = part.text(0..end).to_owned();
+            let name = part.tokens().get(1).and_then(|token| token.name());
+            match (part.keyword(0), name) {
+                (Some("prepare"), Some(name)) if !has_failed => {
+                    // MySQL has `PREPARE name FROM 'text'` in place of `PREPARE name AS text`.
+                    let body = part
+                        .find(2, &["as"])
+                        .map(|at| part.text(at + 1..end).to_owned());
+                    self.0.remove(name);
+                    if let Some(body) = body.or_else(|| part.string(3)) {
+                        let sql = text.clone();
+                        self.0.insert(name.to_owned(), Definition { sql, body });
+                    }
+                    prepared.push(name.to_owned());
+                }
+                (Some("execute"), Some(name)) => {
+                    if let Some(definition) = self.0.get(name) {
+                        text.clone_from(&definition.body);
+                        executed.insert(name.to_owned(), definition.sql.clone());
+                    }
+                }
+                _ => {}
+            }
+            texts.push(text);
+        }
+        (!executed.is_empty()).then(|| {
+            executed.retain(|name, _| !prepared.contains(name));
+            Resolved {
+                sql: texts.join("; "),
+                definitions: executed.into_values().collect(),
+            }
+        })
+    }
 }
 
 type Lines<'a> = Vec<(&'a str, u32)>;
@@ -90,13 +142,9 @@ mod tests {
 
     use super::*;
 
-    fn statement(sql: &str) -> Statement {
-        Statement::new(sql, Vec::new())
-    }
-
     #[test]
     fn a_pattern_keeps_the_constants_that_name_a_state() {
-        let of = |sql| pattern(&statement(sql), Dialect::Postgres);
+        let of = |sql| pattern(sql, &[], Dialect::Postgres);
         assert_eq!(
             of("UPDATE job SET state = 'done' WHERE id IN (1, 2) AND at < '2026-01-01'"),
             of("UPDATE job SET state = 'done' WHERE id IN (3) AND at < '2026-01-02'")
@@ -108,10 +156,30 @@ mod tests {
     }
 
     #[test]
-    fn an_increment_and_a_placeholder_do_not_mention_a_key() {
-        let has_key = |sql| mentions(&statement(sql), &Value::Int(1), Dialect::Postgres);
-        assert!(has_key("DELETE FROM job WHERE id = ANY('{1,2}')"));
-        assert!(!has_key("UPDATE job SET runs = runs + 1 WHERE id = $1"));
+    fn an_execute_stands_for_the_statement_that_its_session_has_prepared() {
+        for (dialect, prepare) in [
+            (
+                Dialect::Postgres,
+                "PREPARE take (int) AS SELECT id FROM job",
+            ),
+            (Dialect::MySql, "PREPARE take FROM 'SELECT id FROM job'"),
+        ] {
+            let mut session = PreparedStatements::default();
+            assert_eq!(session.follow("EXECUTE take", dialect, true), None);
+            assert_eq!(session.follow(prepare, dialect, false), None);
+            assert_eq!(
+                session.follow("PREPARE take AS SELECT 1", dialect, true),
+                None
+            );
+            let expected = Resolved {
+                sql: "BEGIN; SELECT id FROM job".to_owned(),
+                definitions: vec![prepare.to_owned()],
+            };
+            assert_eq!(
+                session.follow("BEGIN; EXECUTE take", dialect, false),
+                Some(expected)
+            );
+        }
     }
 
     #[test]

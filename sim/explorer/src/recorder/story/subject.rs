@@ -114,6 +114,12 @@ impl<'a> Narrator<'a> {
         addition.map(|(_, job)| *job)
     }
 
+    /// Returns whether a statement is still being sent, given its `last` execution and the `count` of its
+    /// executions since the job was added. A real server shows no times, so there the count decides.
+    pub(super) fn is_repeated(&self, last: &Call<'_>, count: usize) -> bool {
+        count > 1 && (self.run.log.server.is_none() || self.is_recent(last.start))
+    }
+
     /// Returns whether a step lies in the second half of the time since the job was added.
     pub(super) fn is_recent(&self, step: usize) -> bool {
         let end = self.moment(self.run.log.steps.len().saturating_sub(1));
@@ -359,6 +365,25 @@ impl<'a> Narrator<'a> {
         };
         let mut rows = server.rows.iter().map(|(_, row)| row);
         rows.find(|row| run.chain_of(row) == Some(chain))
+    }
+
+    /// See [`JobStory::rows_of_other_jobs`](rowlock_model::story::JobStory::rows_of_other_jobs). Returns none if it
+    /// is not known which jobs the story concerns.
+    pub(super) fn rows_of_other_jobs(&self) -> Vec<(usize, Row)> {
+        let owners = self
+            .chains
+            .iter()
+            .filter_map(|it| self.owners.get(it)?.first());
+        let concerned = BTreeSet::from_iter(owners.chain(&self.job));
+        let is_other = |jobs: &Vec<u32>| {
+            !concerned.is_empty()
+                && !jobs.is_empty()
+                && !jobs.iter().any(|job| concerned.contains(job))
+        };
+        let writes = self.run.writes.iter();
+        let inserts = writes
+            .filter(|it| it.old.is_none() && self.owners.get(&it.chain).is_some_and(is_other));
+        Vec::from_iter(inserts.filter_map(|it| Some((it.step, Row::clone(it.new?)))))
     }
 
     pub(super) fn rows(&self) -> Vec<JobRow> {

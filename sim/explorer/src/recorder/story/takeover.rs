@@ -117,7 +117,7 @@ impl<'a> Narrator<'a> {
             if call.worker() == holder
                 && self.moment(call.start).micros > self.moment(claim.step).micros
                 && call.receipts.iter().any(|it| it.chain == claim.chain)
-                && !run.names_row(call, claim.chain)
+                && !run.looks_up(call, run.chains[claim.chain].table)
             {
                 first = first.min(call.start);
                 *counts.entry(call.id).or_default() += 1;

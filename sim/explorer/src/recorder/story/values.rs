@@ -152,6 +152,7 @@ impl Narrator<'_> {
             sql: words
                 .map(|it| relative(it).unwrap_or_else(|| it.to_owned()))
                 .collect(),
+            prepared: call.resolved.as_ref().map(|it| it.sql.clone()),
             args: call
                 .statement
                 .args

@@ -88,17 +88,16 @@ impl<'a> Narrator<'a> {
                 last: self.act(call),
                 reply: self.reply(call),
                 count,
+                is_repeated: self.is_repeated(call, count),
             };
             (call, activity)
         }))
     }
 
     fn recent(&self, calls: &[&Call<'a>]) -> Vec<Activity> {
-        let end = self.moment(self.run.log.steps.len().saturating_sub(1));
         let mut all = Vec::from_iter(self.activities(calls).into_iter().map(|(_, it)| it));
-        let is_repeated = |it: &Activity| it.count > 1 && it.last.at.micros >= end.micros / 2;
-        if all.iter().any(is_repeated) {
-            all.retain(is_repeated);
+        if all.iter().any(|it| it.is_repeated) {
+            all.retain(|it| it.is_repeated);
             all
         } else {
             all.pop().into_iter().collect()

@@ -1,24 +1,37 @@
 //! Says why a captured predicate accepts or rejects a row.
 
-use rowlock_engine::trace::{Explanation, FailedTest, Reason, Term};
+use std::rc::Rc;
+
+use rowlock_engine::trace::{Equality, Explanation, FailedTest, Reason, Term};
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::expr::{Compare, Expr};
 use rowlock_sql_postgres::plan::query::Query;
 
-use super::{CapturedPredicate, References};
+use super::{CapturedPredicate, Evaluator, References, TracedCall};
 use crate::exec::partition::to_ancestor_row;
 use crate::exec::walk;
+
+/// A predicate together with the facts about its scan that only an explanation uses. They are not a part of the
+/// predicate, whose identity decides which states a search considers equal.
+pub(super) struct Explainer {
+    pub(super) predicate: Rc<CapturedPredicate>,
+    /// See [`Subject::map`].
+    pub(super) map: Option<Vec<usize>>,
+    pub(super) calls: Rc<[TracedCall]>,
+    pub(super) is_in_correlated_subquery: bool,
+}
 
 /// A predicate together with the row that is to be explained.
 struct Subject<'a> {
     predicate: &'a CapturedPredicate,
+    calls: &'a [TracedCall],
     /// The row, with the columns of the table that the statement names.
     row: Row,
     /// For a row of a partition, the position at which it stores each of those columns.
     map: Option<&'a [usize]>,
 }
 
-/// What an expression reads besides the scanned row.
+/// The inputs of an expression besides the scanned row.
 #[derive(Default)]
 struct Inputs {
     entry: usize,
@@ -45,26 +58,35 @@ impl walk::Visitor for Inputs {
     }
 }
 
-impl CapturedPredicate {
-    /// Explains the result of [`observe`](Self::observe) for a stored row. `map` is that of its partition.
-    pub(super) fn explain(&self, map: Option<&[usize]>, row: &Row) -> Explanation {
+impl Explainer {
+    /// Explains the result of [`observe`](CapturedPredicate::observe) for a stored row.
+    pub(super) fn explain(&self, row: &Row) -> Explanation {
+        let map = self.map.as_deref();
         let subject = Subject {
-            predicate: self,
+            predicate: &self.predicate,
+            calls: &self.calls,
             row: Row::clone(&to_ancestor_row(map, row)),
             map,
         };
+        let tests = || self.predicate.tests.iter();
+        let needs_calls = |test: &Expr| self.predicate.value(test, &subject.row).is_none();
+        let failed = tests().filter(|test| subject.fails(test));
+        let failed = failed.min_by_key(|test| (subject.inputs(test).is_joined, needs_calls(test)));
         Explanation {
-            reason: subject.reason(),
-            is_correlated: self.tests.iter().any(|e| subject.inputs(e).is_correlated),
+            reason: subject.reason(failed),
+            is_correlated: self.is_in_correlated_subquery
+                && tests().any(|test| subject.inputs(test).is_correlated),
+            needs_calls: failed.is_some_and(needs_calls),
+            equalities: tests().filter_map(|test| subject.equality(test)).collect(),
         }
     }
 }
 
 impl Subject<'_> {
-    fn reason(&self) -> Reason {
+    /// `failed` is the test that rejects the row, if one does.
+    fn reason(&self, failed: Option<&Expr>) -> Reason {
         let CapturedPredicate { tests, others, .. } = self.predicate;
-        let failed = tests.iter().filter(|test| self.fails(test));
-        if let Some(test) = failed.min_by_key(|test| self.inputs(test).is_joined) {
+        if let Some(test) = failed {
             return Reason::Rejected {
                 parts: self.failed_parts(test),
                 is_joined: self.inputs(test).is_joined,
@@ -73,7 +95,7 @@ impl Subject<'_> {
         if self.predicate.observe(&self.row).is_none() {
             return Reason::CutOff;
         }
-        let open = tests.iter().filter(|test| self.value(test).is_none());
+        let open = tests.iter().filter(|test| self.truth(test).is_none());
         let open = Vec::from_iter(open.chain(others));
         if open.is_empty() {
             Reason::Passes
@@ -82,12 +104,38 @@ impl Subject<'_> {
         }
     }
 
+    /// Evaluates an expression with the first result of each call.
     fn value(&self, e: &Expr) -> Option<Value> {
-        self.predicate.value(e, &self.row, 0, None)
+        Evaluator::new(self.predicate, self.calls, 0).value(e, &self.row, 0, None)
+    }
+
+    /// Returns whether a test is true. Returns `None` if that is unknown, or depends on which of the results
+    /// of a call the row has got.
+    fn truth(&self, test: &Expr) -> Option<bool> {
+        let mut first = None;
+        for variant in 0.. {
+            let mut evaluator = Evaluator::new(self.predicate, self.calls, variant);
+            let truth = evaluator.value(test, &self.row, 0, None)? == Value::Bool(true);
+            if *first.get_or_insert(truth) != truth {
+                return None;
+            }
+            if !evaluator.has_more_variants {
+                break;
+            }
+        }
+        first
     }
 
     fn fails(&self, test: &Expr) -> bool {
-        self.value(test).is_some_and(|it| it != Value::Bool(true))
+        self.truth(test) == Some(false)
+    }
+
+    fn equality(&self, test: &Expr) -> Option<Equality> {
+        Some(Equality {
+            column: Equality::column_of(&self.comparison(test)?)?,
+            is_joined: self.inputs(test).is_joined,
+            is_true: self.truth(test)?,
+        })
     }
 
     fn inputs(&self, e: &Expr) -> Inputs {
@@ -140,7 +188,7 @@ impl Subject<'_> {
 
     /// Returns the evaluated operands and the operator of a test, if it has a form that reports can show.
     fn comparison(&self, test: &Expr) -> Option<(Term, String, Option<Term>)> {
-        let quantified = |op, all: bool| match (op, all) {
+        let quantified = |op: Compare, all: bool| match (op, all) {
             (Compare::Eq, false) => "IN".to_owned(),
             (Compare::Ne, true) => "NOT IN".to_owned(),
             _ => format!("{} {}", op.symbol(), if all { "ALL" } else { "ANY" }),

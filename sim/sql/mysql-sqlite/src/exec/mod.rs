@@ -57,6 +57,8 @@ pub struct Executor<'e, S: Storage> {
     /// The materialized common table expressions and derived tables of the running queries.
     ctes: FxHashMap<CteId, Rc<[Row]>>,
     read_context: ReadContext,
+    /// Whether a correlated subquery in an expression is running.
+    is_in_correlated_subquery: bool,
     /// See [`Outcome::found`]. Set by the last query to finish, which is the outermost.
     found: u64,
 }
@@ -73,6 +75,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             subplans: FxHashMap::default(),
             ctes: FxHashMap::default(),
             read_context: ReadContext::default(),
+            is_in_correlated_subquery: false,
             found: 0,
         }
     }
@@ -305,7 +308,10 @@ impl<S: Storage> Env for Executor<'_, S> {
         let before = self.read_context;
         self.read_context.depth += 1;
         self.read_context.in_write |= plan.in_write;
+        let was_correlated = self.is_in_correlated_subquery;
+        self.is_in_correlated_subquery |= !plan.uncorrelated;
         let rows = self.query(&plan.query, Some(frame), max_rows);
+        self.is_in_correlated_subquery = was_correlated;
         self.read_context = before;
         let rows: Rc<[Row]> = rows?.into();
         if plan.uncorrelated {

@@ -32,7 +32,7 @@ struct RowExpr {
     columns: Vec<usize>,
     /// Whether it reads another row of its own query, or has a subquery.
     is_joined: bool,
-    /// Whether it reads a row of an enclosing query.
+    /// Whether it is in a subquery of an expression, and reads a row of an enclosing query.
     is_correlated: bool,
 }
 
@@ -131,7 +131,7 @@ impl<S: Storage> Executor<'_, S> {
             expr: is_in_row.then_some(expr),
             columns,
             is_joined,
-            is_correlated,
+            is_correlated: is_correlated && self.is_in_correlated_subquery,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Says why a captured predicate accepts or rejects a row.
 
-use rowlock_engine::trace::{Explanation, FailedTest, Reason, Term};
+use rowlock_engine::trace::{Equality, Explanation, FailedTest, Reason, Term};
 use rowlock_model::{Row, Value};
 
 use super::{CapturedPredicate, RowExpr};
@@ -24,9 +24,19 @@ fn symbol(op: Compare) -> &'static str {
 impl CapturedPredicate {
     /// Explains the result of [`observe_row`](Self::observe_row).
     pub(super) fn explain(&self, row: &Row) -> Explanation {
+        let equality = |part: &RowExpr| {
+            let test = part.expr.as_ref()?;
+            Some(Equality {
+                column: Equality::column_of(&self.comparison(test, row)?)?,
+                is_joined: part.is_joined,
+                is_true: self.truth(test, row)?,
+            })
+        };
         Explanation {
             reason: self.reason(row),
             is_correlated: self.predicates.iter().any(|part| part.is_correlated),
+            needs_calls: false,
+            equalities: self.predicates.iter().filter_map(equality).collect(),
         }
     }
 
