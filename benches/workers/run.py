@@ -263,6 +263,8 @@ def text_report(output: Output) -> str:
 def describe_row(row: dict[str, Any]) -> str:
     """Describes a row of the table of guarantees. Its result precedes the first semicolon."""
     parts = [f"{row['result']}: {row['property']}" if "property" in row else row["result"]]
+    if "failure" in row:
+        parts.append(row["failure"])
     if "pause_ms" in row:
         parts.append(f"pause of {row['pause_ms']} ms")
     if row["points"]:

@@ -46,6 +46,20 @@ pub enum ClientAction {
     UseFile(Arc<str>),
     /// An outage or a shutdown reaches a worker. This occurs only in the [live mode](crate::live).
     Disrupt(Disruption),
+    /// Rowlock releases a worker that it has stopped before the event with this text. This occurs only in
+    /// the [live mode](crate::live).
+    Release(Release, Arc<str>),
+}
+
+/// The way in which Rowlock releases a thread that it has stopped just before it reports an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Release {
+    /// The thread continues, and reports the event.
+    Proceed,
+    /// The write of the event fails with an I/O error.
+    Fail,
+    /// The process of the thread is killed. The other processes of its program keep running.
+    Kill,
 }
 
 /// A stage of an outage or of a shutdown, as one worker sees it.
@@ -170,6 +184,16 @@ impl fmt::Display for ClientAction {
             ClientAction::Enqueue(job) => write!(f, "(add job {job})"),
             ClientAction::UseFile(description) => write!(f, "({description})"),
             ClientAction::Disrupt(disruption) => write!(f, "({})", disruption.description()),
+            ClientAction::Release(Release::Proceed, line) => write!(f, "(begin to report {line})"),
+            ClientAction::Release(Release::Fail, line) => {
+                write!(f, "(the handler fails before it reports {line})")
+            }
+            ClientAction::Release(Release::Kill, line) => {
+                write!(
+                    f,
+                    "(the handler's process is killed before it reports {line})"
+                )
+            }
             ClientAction::HoldReply => f.write_str("(the next reply is delayed)"),
             ClientAction::DeliverReply => f.write_str("(the delayed reply arrives)"),
         }

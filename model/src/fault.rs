@@ -34,17 +34,20 @@ pub enum FaultKind {
     Outage,
     /// A worker gets `SIGTERM`, is killed unless it exits in time, and starts again.
     Shutdown,
+    /// The handler of a job fails, because the write of its event returns an error.
+    Error,
 }
 
 impl FaultKind {
     /// All kinds, in the order in which reports list them.
-    pub const ALL: [FaultKind; 6] = [
+    pub const ALL: [FaultKind; 7] = [
         FaultKind::Delay,
         FaultKind::Crash,
         FaultKind::Drop,
         FaultKind::Kill,
         FaultKind::Outage,
         FaultKind::Shutdown,
+        FaultKind::Error,
     ];
 
     /// Returns the name of the kind in `--faults`, such as `drop`.
@@ -56,6 +59,7 @@ impl FaultKind {
             FaultKind::Kill => "kill",
             FaultKind::Outage => "outage",
             FaultKind::Shutdown => "shutdown",
+            FaultKind::Error => "error",
         }
     }
 
@@ -68,13 +72,17 @@ impl FaultKind {
             FaultKind::Kill => "a terminated session",
             FaultKind::Outage => "an outage",
             FaultKind::Shutdown => "a shutdown",
+            FaultKind::Error => "a failing handler",
         }
     }
 
     /// Returns whether only [episodes](crate::live) inject this kind of fault. The search of all
     /// orders leaves it out.
     pub fn needs_episodes(self) -> bool {
-        matches!(self, FaultKind::Outage | FaultKind::Shutdown)
+        matches!(
+            self,
+            FaultKind::Outage | FaultKind::Shutdown | FaultKind::Error
+        )
     }
 }
 
@@ -95,6 +103,7 @@ impl Bounds {
             FaultKind::Kill => self.kills,
             FaultKind::Outage => self.outages,
             FaultKind::Shutdown => self.shutdowns,
+            FaultKind::Error => self.errors,
         };
         (count != 1).then_some(count)
     }
@@ -109,6 +118,7 @@ impl Bounds {
             FaultKind::Kill => self.kills = count.unwrap_or(1),
             FaultKind::Outage => self.outages = count.unwrap_or(1),
             FaultKind::Shutdown => self.shutdowns = count.unwrap_or(1),
+            FaultKind::Error => self.errors = count.unwrap_or(1),
         }
     }
 
@@ -214,6 +224,32 @@ pub struct Repetition {
     pub example: Option<Box<Violation>>,
 }
 
+/// The reaction of a queue to one failure of a job's handler. The variants are ordered from the safest to the least safe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailureOutcome {
+    /// The job is handled later.
+    Retried,
+    /// The job is not handled, but the worker commits something other than after a success, such as a
+    /// failed state or a dead letter.
+    Recorded,
+    /// The job was acknowledged before its handler ran, so nothing is committed after the handler.
+    NotRetried,
+    /// The worker commits the same acknowledgment as after a success.
+    TreatedAsSuccess,
+}
+
+impl fmt::Display for FailureOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            FailureOutcome::Retried => "retried",
+            FailureOutcome::Recorded => "recorded, not retried",
+            FailureOutcome::NotRetried => "not retried",
+            FailureOutcome::TreatedAsSuccess => "treated as success",
+        })
+    }
+}
+
 /// A run that illustrates a [row](FaultRow). It violates the property of a violated row, and has passed otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
@@ -249,7 +285,7 @@ impl RowRun {
 }
 
 /// The subject of a note in a [row](FaultRow). Most notes describe a reaction to the fault that
-/// violates no property, but that the author of a worker may not expect. The last four say why the
+/// violates no property, but that the author of a worker may not expect. The last six say why the
 /// result of the row is weaker, or [unknown](FaultRow::is_unknown).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -264,6 +300,11 @@ pub enum RowNote {
     NotListening,
     /// It is unknown whether a worker that has lost a connection still takes jobs.
     UntestedWorker,
+    /// The job of a handler whose process was killed has not been retried.
+    KilledHandler,
+    /// The handler reports its event in a way that Rowlock cannot make fail, so the row is
+    /// [inapplicable](FaultRow::is_inapplicable).
+    InfallibleHandler,
     /// The fault has not struck at the claim, the handler or the acknowledgment of a job, although it is
     /// possible there. These are the *core points*, at which a fault most often loses or repeats a job.
     MissingCorePoints,
@@ -275,6 +316,10 @@ pub enum RowNote {
     /// No commit has followed the handler of a job, and the budget was too small to show that no worker takes
     /// the job again. That leaves the row without a fault unknown. In another row, a repetition would be excused.
     UnacknowledgedJob,
+    /// A job was acknowledged although its handler had failed, and the handler itself may have ignored the error.
+    IgnoredFailure,
+    /// Later jobs wait behind one that has failed, as they may by design in an ordered queue.
+    BlockedQueue,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -293,6 +338,9 @@ pub struct FaultRow {
     pub points_hit: u64,
     /// The repetition of a job, if one was seen and tolerated.
     pub repetition: Option<Repetition>,
+    /// The queue's reaction to a handler that has failed. Only the row of [`FaultKind::Error`] has this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<FailureOutcome>,
     /// The property that a run of this row violates, if any.
     pub violated: Option<Property>,
     /// The first note on each subject.
@@ -309,10 +357,19 @@ impl FaultRow {
         self.orders != Orders::Unsearched || self.episodes > 0 || self.violated.is_some()
     }
 
-    /// Returns whether the row has no violation, but its runs are too few for a pass.
+    /// Returns whether the row's kind of fault cannot strike these workers. The table is complete without it.
+    pub fn is_inapplicable(&self) -> bool {
+        !self.is_checked() && self.notes.contains_key(&RowNote::InfallibleHandler)
+    }
+
+    /// Returns whether the row has no violation, but its runs do not justify a pass.
     pub fn is_unknown(&self) -> bool {
         let is_reason = |note: &RowNote| match note {
-            RowNote::MissingCorePoints | RowNote::EndlessEpisode | RowNote::SuspectedLoss => true,
+            RowNote::MissingCorePoints
+            | RowNote::EndlessEpisode
+            | RowNote::SuspectedLoss
+            | RowNote::IgnoredFailure
+            | RowNote::BlockedQueue => true,
             RowNote::UnacknowledgedJob => self.fault.is_none(),
             _ => false,
         };
@@ -405,6 +462,7 @@ impl FaultTable {
                 row.run = other.run;
             }
             row.violated = row.violated.take().or(other.violated);
+            row.failure = row.failure.max(other.failure);
             for (subject, text) in other.notes {
                 row.add_note(subject, text);
             }

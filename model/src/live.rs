@@ -72,6 +72,8 @@ pub struct LiveCounts {
     pub outages: FaultCount,
     /// The shutdowns of a worker.
     pub shutdowns: FaultCount,
+    /// The errors that were injected into a handler.
+    pub errors: FaultCount,
     /// The length of the longest outage, in milliseconds.
     pub longest_outage_ms: u64,
     /// The length of the longest pause or slow reply, in milliseconds.
@@ -118,6 +120,7 @@ impl LiveCounts {
         self.drops.add(other.drops);
         self.outages.add(other.outages);
         self.shutdowns.add(other.shutdowns);
+        self.errors.add(other.errors);
         self.longest_outage_ms = self.longest_outage_ms.max(other.longest_outage_ms);
         self.longest_pause_ms = self.longest_pause_ms.max(other.longest_pause_ms);
         self.occurred.extend(other.occurred.iter().cloned());
@@ -146,6 +149,7 @@ impl fmt::Display for LiveCounts {
             (self.drops.all, "lost connection", "lost connections"),
             (self.slow_replies.all, "slow reply", "slow replies"),
             (self.shutdowns.all, "shutdown", "shutdowns"),
+            (self.errors.all, "failed handler", "failed handlers"),
         ];
         for (count, singular, plural) in kinds.into_iter().filter(|(count, ..)| *count > 0) {
             write!(f, "{}, ", counted(count, singular, plural))?;

@@ -261,6 +261,7 @@ impl Scope {
             (bounds.drops > 0, "lost connection".to_owned()),
             (bounds.outages > 0, format!("outage of up to {longest}")),
             (bounds.shutdowns > 0, "shutdown".to_owned()),
+            (bounds.errors > 0, "failing handler".to_owned()),
             (may_pause, format!("pause or slow reply of up to {longest}")),
         ];
         let allowed = kinds.into_iter().filter(|(is_allowed, _)| *is_allowed);

@@ -280,6 +280,10 @@ pub enum Fault {
     Kill,
     /// A connection breaks while a statement is on its way.
     Drop(Loss),
+    /// The handler gets an error when it reports its event.
+    Error,
+    /// Only the child process that runs the handler is killed, just before it reports its event.
+    HandlerCrash,
 }
 
 /// A write to a row of a story.

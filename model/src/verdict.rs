@@ -63,6 +63,9 @@ pub struct Bounds {
     /// Like [`outages`](Self::outages), for shutdowns of a program by `SIGTERM`.
     #[serde(skip_serializing_if = "is_no_fault")]
     pub shutdowns: u32,
+    /// Like [`outages`](Self::outages), for errors in the handler of a job.
+    #[serde(skip_serializing_if = "is_no_fault")]
+    pub errors: u32,
 }
 
 fn is_no_fault(count: &u32) -> bool {
@@ -88,6 +91,7 @@ impl Default for Bounds {
             max_delay_ms: 3_600_000,
             outages: 0,
             shutdowns: 0,
+            errors: 0,
         }
     }
 }

@@ -103,8 +103,9 @@ export interface Options {
    * The faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows a
    * reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop` breaks
    * a connection during a statement. A `kill` terminates a session on the server. An `outage` makes the
-   * database unavailable for a while, and a `shutdown` sends SIGTERM. A number is the
-   * maximum for one run, and is 1 if it is left out. The default is `delay`, or all with `handled`.
+   * database unavailable for a while, and a `shutdown` sends SIGTERM. An `error` makes the handler of
+   * `handled` fail. A number is the maximum for one run, and is 1 if it is left out. The default is
+   * `delay`, or all with `handled`.
    */
   faults?: string;
   /**

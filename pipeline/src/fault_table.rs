@@ -1,7 +1,7 @@
 //! Derives the verdict of a check of programs from its [table of faults](FaultTable), on every
 //! backend.
 
-use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
+use rowlock_model::fault::{FailureOutcome, FaultKind, FaultRow, FaultTable, Orders, RowNote};
 use rowlock_model::scope::counted;
 
 use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
@@ -58,7 +58,7 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         headline += ": ";
         if checked.is_empty() {
             headline += "without a fault, ";
-        } else if checked != FaultKind::ALL {
+        } else if kinds(table, |row| row.is_checked() || row.is_inapplicable()) != FaultKind::ALL {
             headline += &format!("with {}, ", any_of(&checked));
         }
         let may_repeat = |row: &FaultRow| {
@@ -79,6 +79,15 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         }
         let partial = rows().find(|row| row.episodes == 0 && row.orders == Orders::Partial);
         limits.extend(partial.map(partial_orders));
+        let is_not_retried = |row: &FaultRow| {
+            row.failure > Some(FailureOutcome::Retried)
+                || row.notes.contains_key(&RowNote::KilledHandler)
+        };
+        limits.extend(
+            rows()
+                .any(is_not_retried)
+                .then(|| "a job that fails is not retried".to_owned()),
+        );
     } else if let episodes @ 1.. = rows().map(|row| row.episodes).sum::<u64>() {
         headline += &format!(" in {}", counted(episodes, "episode", "episodes"));
     } else {
@@ -99,7 +108,9 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
 /// row is [unknown](FaultRow::is_unknown). In the first case, a note names the faults of `bounds` with which
 /// the check would pass.
 pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict, Option<Note>)> {
-    let missing = kinds(table, |row| !row.is_checked());
+    let missing = kinds(table, |row| {
+        !row.is_checked() && !row.is_inapplicable() && !row.is_unknown()
+    });
     let unknown = table.rows.iter().filter(|row| row.is_unknown());
     let unknown = Vec::from_iter(unknown.map(|row| row.fault.map_or("none", FaultKind::name)));
     let mut reasons = Vec::new();

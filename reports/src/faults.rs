@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use rowlock_model::fault::{
-    FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders, RowNote,
+    FailureOutcome, FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders,
+    RowNote,
 };
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::Placement;
@@ -24,6 +25,13 @@ pub(crate) fn name(row: &FaultRow) -> &'static str {
 /// job is handled, in capital letters if it fails the check.
 fn result(table: &FaultTable, row: &FaultRow) -> String {
     let has_contract = table.has_contract;
+    match row.failure.filter(|_| row.violated.is_none()) {
+        Some(outcome @ FailureOutcome::TreatedAsSuccess) => return outcome.to_string(),
+        Some(_) if row.is_unknown() => {}
+        Some(outcome) if row.repetition.is_some() => return format!("{outcome}, or twice"),
+        Some(outcome) => return outcome.to_string(),
+        None => {}
+    }
     match (&row.violated, &row.repetition) {
         (Some(property), _) if has_contract && property.is_stated_as(NO_JOB_IS_LOST) => {
             "NEVER".to_owned()
@@ -220,6 +228,8 @@ struct RowObject {
     property: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pause_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failure: Option<FailureOutcome>,
     orders: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     wakeups: Option<u32>,
@@ -260,6 +270,7 @@ impl RowObject {
             },
             property: row.violated.as_ref().map(ToString::to_string),
             pause_ms: row.repetition.as_ref().and_then(|found| found.pause_ms),
+            failure: row.failure,
             orders,
             wakeups,
             episodes: row.episodes,

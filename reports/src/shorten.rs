@@ -11,9 +11,12 @@ use crate::layout::{truncate, width};
 pub(crate) fn shorten_statement(statement: &Statement, limit: usize) -> String {
     match statement.action() {
         Some(ClientAction::Receive(request)) => truncate(&mask(&one_line(request)), limit),
-        Some(ClientAction::Call(_) | ClientAction::UseFile(_) | ClientAction::Disrupt(_)) => {
-            truncate(&mask(&one_line(&statement.sql)), limit)
-        }
+        Some(
+            ClientAction::Call(_)
+            | ClientAction::UseFile(_)
+            | ClientAction::Disrupt(_)
+            | ClientAction::Release(..),
+        ) => truncate(&mask(&one_line(&statement.sql)), limit),
         _ => shorten(&statement.sql, limit),
     }
 }

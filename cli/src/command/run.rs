@@ -111,9 +111,9 @@ pub(crate) struct Args {
     /// Faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows
     /// a reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop`
     /// breaks a connection during a statement. A `kill` terminates a session on the server. An
-    /// `outage` makes the database unavailable for a while. A `shutdown` sends SIGTERM. The
-    /// number is the maximum for one run, and is 1 if it is left out [default: delay; with
-    /// --handled, all kinds]
+    /// `outage` makes the database unavailable for a while. A `shutdown` sends SIGTERM. An `error`
+    /// makes the handler of --handled fail. The number is the maximum for one run, and is 1 if it is
+    /// left out [default: delay; with --handled, all kinds]
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
     /// Longest time for which a delay may pause an instance. The time is simulated, so the check

@@ -101,3 +101,36 @@ fn a_shutdown_completes_the_idle_future_and_the_contract_still_holds() {
     assert!(text.contains("shutdown once"), "{text}");
     assert!(!text.contains("SIGTERM"), "{text}");
 }
+
+#[test]
+fn only_try_report_lets_a_handler_fail() {
+    async fn work(db: rowlock::Database, can_fail: bool) -> Result<(), tokio_postgres::Error> {
+        let (client, connection) = tokio_postgres::connect(db.url(), tokio_postgres::NoTls).await?;
+        tokio::spawn(connection);
+        let take = "DELETE FROM job WHERE id < 0 RETURNING (-id)::text";
+        loop {
+            for row in client.query(take, &[]).await? {
+                let line = format!("job {} handled", row.get::<_, &str>(0));
+                if !can_fail {
+                    rowlock::report(line);
+                } else if let Err(error) = rowlock::try_report(line) {
+                    eprintln!("{error}");
+                }
+            }
+            tokio::time::sleep(std::time::Duration::from_secs(600)).await;
+        }
+    }
+    for (can_fail, row) in [(true, "error not retried"), (false, "error unknown")] {
+        let outcome = jobs()
+            .client_with("worker", can_fail, work)
+            .count(2)
+            .enqueue("INSERT INTO job (id) VALUES (-{n})")
+            .handled("job {n} handled")
+            .faults("delay,error")
+            .budget(4_000)
+            .check()
+            .unwrap();
+        let text = Vec::from_iter(outcome.to_string().split_whitespace()).join(" ");
+        assert!(text.contains(row), "{text}");
+    }
+}

@@ -371,6 +371,7 @@ impl Explorer {
     /// | `kill` | The server terminates a session, and its process keeps running |
     /// | `outage` | The database ends all connections of a process, and refuses new ones for a while |
     /// | `shutdown` | A process gets `SIGTERM`, which completes `db.idle()`, and is killed 30 seconds later |
+    /// | `error` | [`try_report`](crate::try_report) fails for the line of [`handled`](Self::handled) |
     ///
     /// A number is the maximum for one run, and is 1 if it is left out. For `delay` without a number,
     /// Rowlock also tries more delays if that is cheap.

@@ -157,7 +157,7 @@ mod start;
 pub use explorer::{Explorer, mariadb, mysql, postgres, sqlite};
 pub use function::Function;
 pub use outcome::{Confirmation, Error, Location, Outcome, Verdict};
-pub use process::{Database, Identity, report};
+pub use process::{Database, Identity, report, try_report};
 
 /// Runs the examples in the README, which has a different path in the repository and in a package.
 #[cfg(all(doctest, target_os = "linux"))]

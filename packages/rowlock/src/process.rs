@@ -108,15 +108,35 @@ impl Identity {
 ///
 /// If the line cannot be passed to Rowlock, since a lost report could hide a violation.
 pub fn report(line: impl Display) {
-    let Some(path) = std::env::var_os("ROWLOCK_EVENT_FILE") else {
-        return;
-    };
-    // A single write keeps the lines of different threads apart.
-    let line = format!("{line}\n");
-    let pipe = std::fs::OpenOptions::new().append(true).open(path);
-    if let Err(error) = pipe.and_then(|mut pipe| pipe.write_all(line.as_bytes())) {
+    // The form feed tells Rowlock not to make this write fail, since a queue need not survive a panic.
+    if let Err(error) = try_report(format_args!("{line}\x0c")) {
         panic!("cannot report an effect to Rowlock: {error}");
     }
+}
+
+/// Like [`report`], but returns an error if the fault `error` makes it fail.
+///
+/// Call this at the end of a job's handler, and return its error from the handler. The row `error` in
+/// the table of [`handled`](crate::Explorer::handled) then shows what your queue does with a job that
+/// fails. With `report`, that row says `not checked`.
+///
+/// ```
+/// fn handle(id: i64) -> std::io::Result<()> {
+///     rowlock::try_report(format!("job {id} handled"))
+/// }
+/// ```
+///
+/// # Errors
+///
+/// Fails if Rowlock injects an error, or if the line cannot be passed to Rowlock. The effect then counts as
+/// not having happened.
+pub fn try_report(line: impl Display) -> std::io::Result<()> {
+    let Some(path) = std::env::var_os("ROWLOCK_EVENT_FILE") else {
+        return Ok(());
+    };
+    let mut pipe = std::fs::OpenOptions::new().append(true).open(path)?;
+    // A single write keeps the lines of different threads apart.
+    pipe.write_all(format!("{line}\n").as_bytes())
 }
 
 /// Returns the command line of a process that calls `function`.

@@ -27,6 +27,7 @@ fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
         (FaultKind::Outage | FaultKind::Shutdown, _) => {
             Some("outages and shutdowns are injected only on a simulated server")
         }
+        (FaultKind::Error, _) => Some("a handler is made to fail only on a simulated server"),
         _ => None,
     }
 }
@@ -105,7 +106,7 @@ impl Claim<'_> {
     /// Returns whether the check must not pass unless it has covered this kind of fault.
     fn requires(&self, kind: FaultKind) -> bool {
         let live = &self.case.live;
-        self.has_left_simulator
+        (self.has_left_simulator && kind != FaultKind::Error)
             || (live.names_faults && !(kind == FaultKind::Delay && live.implies_delay))
     }
 
@@ -338,7 +339,7 @@ mod tests {
         let prevented = |case: Case| faults_that_prevent_a_pass(&case);
         assert_eq!(
             prevented(workers(CONTRACT)),
-            [Delay, Kill, Outage, Shutdown]
+            [Delay, Kill, Outage, Shutdown, FaultKind::Error]
         );
         assert_eq!(prevented(queue("crash,delay")), [Delay]);
         assert_eq!(prevented(queue("crash,drop")), []);

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use rowlock_embedded::internals::confirm::clock_advance;
+use rowlock_model::client_action::{ClientAction, Release};
 use rowlock_model::live::rough_duration_text;
+use rowlock_model::schedule::Event;
 use rowlock_real::search::has_disruption;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
@@ -21,6 +23,15 @@ const CONFIRMATION_MAX: Duration = Duration::from_secs(180);
 
 /// Returns why a real server cannot show a violation, if there is a reason.
 pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
+    let fails_handler = |event: &Event| {
+        matches!(
+            event.action(),
+            Some(ClientAction::Release(Release::Fail | Release::Kill, _))
+        )
+    };
+    if violation.schedule.events.iter().any(fails_handler) {
+        return Some("a handler is made to fail only on a simulated server".to_owned());
+    }
     let mut at_end = case.properties.iter().filter(|p| p.when == When::AtEnd);
     // After an outage or a shutdown, the server can still confirm how the worker has reacted.
     if !has_disruption(&violation.schedule.events)

@@ -303,6 +303,12 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
             .omissions
             .insert("orders searched with 1 job".to_owned());
     }
+    if table.has_contract {
+        found
+            .scope
+            .omissions
+            .insert("no handler timed out".to_owned());
+    }
     let is_shown = match found.verdict {
         Verdict::Holds | Verdict::Violated(_) => table.has_contract || case.bounds.needs_episodes(),
         Verdict::Incomplete(_) => {

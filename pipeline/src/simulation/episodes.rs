@@ -61,11 +61,13 @@ fn is_worthwhile(remainder: Option<Remainder>, extent: Extent, steps: u64) -> bo
 }
 
 /// Returns the part of `steps` that the sweep of `kind` gets, if those of all `kinds` share them. A delay and an
-/// outage get half as much again as the others, because nearly all of their episodes last for an hour.
+/// outage get half as much again as the others, because nearly all of their episodes last for an hour. An
+/// error gets half as much, because it has only one point.
 fn share(kind: FaultKind, kinds: &[FaultKind], steps: u64) -> u64 {
     let weight = |kind: &FaultKind| match kind {
         FaultKind::Delay | FaultKind::Outage => 3,
         FaultKind::Crash | FaultKind::Drop | FaultKind::Kill | FaultKind::Shutdown => 2,
+        FaultKind::Error => 1,
     };
     steps / kinds.iter().map(weight).sum::<u64>() * weight(&kind)
 }
@@ -73,7 +75,7 @@ fn share(kind: FaultKind, kinds: &[FaultKind], steps: u64) -> u64 {
 /// Returns the number of steps after which one episode of a table is given up, if the core points may use `steps`.
 /// Even a small budget leaves an episode enough for a wait of a day.
 fn episode_limit(steps: u64) -> u64 {
-    (steps / FaultKind::ALL.len() as u64).max(Budget::DEFAULT_STEPS / 4)
+    (steps / 6).max(Budget::DEFAULT_STEPS / 4)
 }
 
 /// The episodes of one check.
@@ -149,6 +151,7 @@ impl<'a> Episodes<'a> {
             episode_steps: has_table.then(|| episode_limit(meter.core_limit())),
             budget_left: meter.left_with_overdraft(),
             grace_steps: u64::from(has_table) * meter.overdraft(),
+            names_faults: self.case.live.names_faults,
             horizon_steps: meter.horizon_limit() + meter.overdraft(),
         };
         // The horizon gets the part of the extension that the limits of the series do not include.
@@ -513,7 +516,7 @@ mod tests {
 
     #[test]
     fn the_kinds_with_expensive_episodes_get_larger_shares() {
-        assert_eq!(share(Delay, &FaultKind::ALL, 14_000), 3_000);
+        assert_eq!(share(Delay, &FaultKind::ALL, 15_000), 3_000);
         assert_eq!(share(Crash, &[Crash, FaultKind::Outage], 10_000), 4_000);
     }
 

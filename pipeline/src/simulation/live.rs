@@ -260,6 +260,7 @@ impl<'a> Runner<'a> {
         let server = db.protocol().expect("its clock has been started");
         let workers = programs::clients(case, options).map(|mut client| {
             client.may_lose_sessions |= sends_pings;
+            client.program = client.program.with_watched_events(has_core_points(case));
             let rewriter = options
                 .trial
                 .as_ref()
@@ -574,6 +575,7 @@ pub(super) fn combine(
                 .and_then(|_| shared_minimum(case)),
         );
     }
+    notes.extend(super::failing_handler::advice(case, &found.faults));
     counts.live = Some(Box::new(live));
     found.counts = counts;
     found.notes.clone_from(&notes);
@@ -725,6 +727,7 @@ pub(crate) mod tests {
             budget_left: 0,
             grace_steps: 0,
             horizon_steps: 0,
+            names_faults: false,
         }
     }
 

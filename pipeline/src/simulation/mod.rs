@@ -9,6 +9,7 @@ pub(crate) mod conclusion;
 pub(crate) mod coverage;
 pub(crate) mod debugging;
 mod episodes;
+mod failing_handler;
 mod hints;
 pub(crate) mod listener;
 pub(crate) mod live;
@@ -156,8 +157,13 @@ impl ExploreOptions {
     /// table of a job queue needs them. So does a check with all kinds of faults, because outages and
     /// shutdowns restart many workers.
     fn sweep_reserve(&self, case: &Case) -> u64 {
+        let kinds = case.bounds.faults();
+        // Only a check of the contract can make a handler fail.
+        let has_all_faults = FaultKind::ALL
+            .iter()
+            .all(|kind| *kind == FaultKind::Error || kinds.contains(kind));
         let is_needed = self.has_default_budget(case)
-            && (case.has_contract() || case.bounds.faults() == FaultKind::ALL)
+            && (case.has_contract() || has_all_faults)
             && !case.has_programs_on_sqlite();
         u64::from(is_needed) * Budget::DEFAULT_STEPS / 2
     }

@@ -282,7 +282,7 @@ process worker-2
 with database: postgres
 with processes: worker-1 worker-2
 with enqueue: true
-with faults: delay,crash,drop,kill,outage,shutdown
+with faults: delay,crash,drop,kill,outage,shutdown,error
 with max-delay: 1 h
 with seed: {SEED}
 with stage: episodes
@@ -385,10 +385,16 @@ impl Report {
     }
 
     /// Returns the rows of the table, as in `none: once; delay, crash: twice`. Neighboring rows with the
-    /// same result are joined. The length of the delay that repeats a job is left out.
+    /// same result are joined. The length of the delay that repeats a job is left out, and so is the row
+    /// `error` if it is not checked, since most workers report their events in a way that cannot fail.
     fn table(&self) -> String {
         let mut rows: Vec<(String, &str)> = Vec::new();
-        for (fault, result) in self.text.lines().filter_map(row) {
+        for (fault, result) in self
+            .text
+            .lines()
+            .filter_map(row)
+            .filter(|row| *row != ("error", "not checked"))
+        {
             match rows.last_mut() {
                 Some((faults, last)) if *last == result => *faults += &format!(", {fault}"),
                 _ => rows.push((fault.to_owned(), result)),

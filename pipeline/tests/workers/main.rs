@@ -8,6 +8,7 @@ mod backlogs;
 mod check;
 mod core_points;
 mod evidence;
+mod failures;
 mod family;
 mod horizons;
 mod plans;

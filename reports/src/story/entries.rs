@@ -431,6 +431,10 @@ impl Page<'_> {
         let connection = connection(entry);
         match fault {
             Fault::Crash => "crashes".to_owned(),
+            Fault::Error => {
+                "its handler fails, because Rowlock makes the write of the event fail".to_owned()
+            }
+            Fault::HandlerCrash => "the child process that runs its handler is killed".to_owned(),
             Fault::Pause => format!("pauses {length}"),
             Fault::SlowReply => format!("a reply of the database is held back {length}"),
             Fault::SlowStatement => format!("its next statement is held back {length}"),

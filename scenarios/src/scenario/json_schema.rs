@@ -206,7 +206,7 @@ struct Bounds {
     /// the search stays short.
     delays: Option<Bound>,
     /// The faults to inject, such as `"delay,crash=2"`, or `"none"`. The kinds are `delay`,
-    /// `crash`, `drop`, `kill`, `outage` and `shutdown`. It cannot be combined with `delays`,
+    /// `crash`, `drop`, `kill`, `outage`, `shutdown` and `error`. It cannot be combined with `delays`,
     /// `crashes`, `drops` or `kills`.
     faults: Option<String>,
     /// The longest time for which a process with a `command` may be paused, such as `"20s"`. For a

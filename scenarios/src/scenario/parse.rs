@@ -460,7 +460,7 @@ fn check_time_bounds(
     let default = Bounds::default();
     let has_programs = processes.iter().any(Process::is_program);
     let message = if !has_programs && bounds.needs_episodes() && !table.has("handled") {
-        Some("the faults `outage` and `shutdown` require a process with a `command`")
+        Some("the faults `outage`, `shutdown` and `error` require a process with a `command`")
     } else if !has_programs {
         bounds.delays.is_some().then_some(
             "`delays` requires a process with a `command`; for steps, use `clock` and `sleeps`",

@@ -220,6 +220,14 @@ pub trait LiveProgram {
     /// an idle timeout.
     fn note_lost_session(&self);
 
+    /// Sets whether the instances of the program stop before each event, until a step
+    /// [releases](rowlock_model::client_action::ClientAction::Release) them. Steps that have been recorded
+    /// are replayed unchanged.
+    fn stop_at_events(&self, is_stopping: bool);
+
+    /// Returns whether a child process of some instance has reported an event.
+    fn has_child_event(&self) -> bool;
+
     /// Ends the running instances of the program and discards their recordings. The caller
     /// guarantees that it will not replay them.
     fn forget(&self);

@@ -131,6 +131,7 @@ impl Instance {
             services,
             stack_logging,
             has_idle_signal,
+            watches_events,
             is_server_down,
             sqlite,
             in_memory: _,
@@ -201,6 +202,7 @@ impl Instance {
             network,
             sqlite: sqlite.clone(),
             is_server_down: *is_server_down,
+            watches_events: *watches_events,
             may_freeze: matches!(origin, Origin::Candidate(_)),
             records_go_stacks: environment.is_some() || stack_logger.is_some(),
             ..Config::default()

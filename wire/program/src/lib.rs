@@ -89,7 +89,7 @@ pub use listener::{PrivateListener, bind_private_socket};
 pub use network::Denial;
 pub use rowlock_supervisor::has_bound_fixed_address;
 pub use rowlock_supervisor::{
-    Address, Cost, Environment, FileChange, REFUSALS_PER_TIMER, Supervisor,
+    Address, Cost, Environment, EventWrite, FileChange, REFUSALS_PER_TIMER, Supervisor,
     restore_descriptor_limit, sqlite,
 };
 pub use scanning::{DatabaseService, Scanning};
@@ -109,6 +109,7 @@ pub struct Program {
     /// Whether the program can ask to be told when it is idle, so that a polling worker can shut
     /// down. See [`Program::with_idle_signal`].
     has_idle_signal: bool,
+    watches_events: bool,
     is_server_down: bool,
     /// The SQLite file that is the program's database, if any, and the index of this program among
     /// those that share the file.
@@ -273,6 +274,7 @@ impl Program {
             services: Vec::new(),
             stack_logging: StackLogging::Off,
             has_idle_signal: false,
+            watches_events: false,
             is_server_down: false,
             sqlite: None,
             in_memory: None,
@@ -294,6 +296,14 @@ impl Program {
     #[must_use]
     pub fn with_idle_signal(mut self) -> Program {
         self.has_idle_signal = true;
+        self
+    }
+
+    /// Sets whether the program can be [stopped at its events](Driven::stop_at_events). That makes each of its
+    /// writes a little slower.
+    #[must_use]
+    pub fn with_watched_events(mut self, is_watched: bool) -> Program {
+        self.watches_events = is_watched;
         self
     }
 

@@ -21,7 +21,7 @@ use futures_util::future::BoxFuture;
 use rowlock_model::client_action::Disruption;
 use rowlock_model::work;
 use rowlock_program::driver::{Clock, Driven, Input, Reaction};
-use rowlock_program::{Admission, Exit, Instance, ProgramError, ServerState, Startup};
+use rowlock_program::{Admission, EventWrite, Exit, Instance, ProgramError, ServerState, Startup};
 
 pub use self::process::{Process, Socket, Task};
 
@@ -83,6 +83,7 @@ impl Driven for Scripted {
             Input::Close(connection) => self.process.state().close_by_peer(connection),
             Input::Request(title) => self.process.state().receive_request(title),
             Input::Timer => self.process.state().advance_to_next_timer(),
+            Input::Release(release) => self.process.state().release(release),
             Input::Stop => self.process.exit(Exit::Success),
             Input::Response(..) | Input::Proceed(_) => {
                 unreachable!("no program in memory asks for {input:?}")
@@ -136,6 +137,18 @@ impl Driven for Scripted {
         } else {
             self.process.state().change_availability(disruption);
         }
+    }
+
+    fn stop_at_events(&mut self, is_stopping: bool) {
+        self.process.state().stops_at_events = is_stopping;
+    }
+
+    fn stopped_event(&self) -> Option<EventWrite> {
+        self.process.state().stopped_events.first().cloned()
+    }
+
+    fn has_child_event(&self) -> bool {
+        self.process.state().has_child_event
     }
 
     fn admit(&mut self) -> Admission {

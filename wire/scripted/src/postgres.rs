@@ -1,6 +1,7 @@
 //! A small PostgreSQL driver for programs in memory. All values are sent and received as text.
 
 use std::fmt::{Debug, Display};
+use std::io;
 use std::str::FromStr;
 
 use bytes::BytesMut;
@@ -24,6 +25,14 @@ pub enum Error {
     Disconnected,
     /// The server has rejected a statement with this SQLSTATE, and the connection is still open.
     Rejected(String),
+    /// Something other than the database has failed, such as [`Process::try_report`].
+    Io,
+}
+
+impl From<io::Error> for Error {
+    fn from(_: io::Error) -> Error {
+        Error::Io
+    }
 }
 
 impl Error {
@@ -36,6 +45,7 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Disconnected => true,
+            Error::Io => false,
             Error::Rejected(code) => matches!(&code[..2], "08" | "40" | "53" | "55" | "57"),
         }
     }

@@ -13,11 +13,12 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Either, select};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use rowlock_model::client_action::Disruption;
+use rowlock_model::client_action::{Disruption, Release};
 use rowlock_model::http::Response;
 use rowlock_program::driver::Clock;
 use rowlock_program::{
-    Activity, Availability, ConnectionId, Exit, REFUSALS_PER_TIMER, ServerState, Startup,
+    Activity, Availability, ConnectionId, EventWrite, Exit, REFUSALS_PER_TIMER, ServerState,
+    Startup,
 };
 
 /// The time at which a timer is due, and a serial number that orders the timers with the same time.
@@ -40,6 +41,12 @@ pub(crate) struct State {
     pub(crate) has_exited: bool,
     pub(crate) activities: Vec<Activity>,
     pub(crate) events: Vec<String>,
+    pub(crate) stops_at_events: bool,
+    /// The events before which tasks wait, oldest first.
+    pub(crate) stopped_events: Vec<EventWrite>,
+    /// The decision about an event that has left `stopped_events`, until its task has taken that decision.
+    released_event: Option<(EventWrite, Release)>,
+    pub(crate) has_child_event: bool,
 
     pub(crate) elapsed: Duration,
     pub(crate) has_read_monotonic_clock: bool,
@@ -109,6 +116,10 @@ impl State {
         server.in_progress.push(title.into());
         server.sent += 1;
         self.has_new_request = true;
+    }
+
+    pub(crate) fn release(&mut self, release: Release) {
+        self.released_event = Some((self.stopped_events.remove(0), release));
     }
 
     pub(crate) fn receive_sigterm(&mut self) {
@@ -252,12 +263,53 @@ impl Process {
         random.next_u64()
     }
 
-    /// Reports an event, such as `job 7 handled`.
+    /// Reports an event, such as `job 7 handled`. Rowlock can neither stop this nor make it fail.
     pub fn report(&self, line: impl Into<String>) {
         let mut state = self.state();
         if !state.has_exited {
             state.events.push(line.into());
         }
+    }
+
+    /// Like [`report`](Self::report), but Rowlock can stop the task before the event.
+    ///
+    /// # Errors
+    ///
+    /// Fails if Rowlock injects an error. The event is then not reported.
+    pub async fn try_report(&self, line: impl Into<String>) -> io::Result<()> {
+        match self.write_event(line.into(), false).await {
+            Release::Fail => Err(io::Error::other("the event cannot be written")),
+            Release::Proceed | Release::Kill => Ok(()),
+        }
+    }
+
+    /// Reports an event as a child process of the program would, and returns how that process ends.
+    pub async fn report_in_child(&self, line: impl Into<String>) -> Exit {
+        self.state().has_child_event = true;
+        match self.write_event(line.into(), true).await {
+            Release::Proceed => Exit::Success,
+            Release::Fail => Exit::Status(1),
+            // This is the status that a shell reports for `SIGKILL`.
+            Release::Kill => Exit::Status(137),
+        }
+    }
+
+    async fn write_event(&self, line: String, is_in_child: bool) -> Release {
+        let mut release = Release::Proceed;
+        if self.state().stops_at_events {
+            let write = EventWrite {
+                line: line.as_str().into(),
+                can_fail: true,
+                is_in_child,
+            };
+            self.state().stopped_events.push(write.clone());
+            let take = || self.state().released_event.take_if(|it| it.0 == write);
+            release = self.wait_for(take).await.1;
+        }
+        if release == Release::Proceed {
+            self.report(line);
+        }
+        release
     }
 
     /// Closes all connections and ends the program. Nothing that its tasks do afterward has an effect.

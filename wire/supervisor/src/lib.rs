@@ -81,6 +81,9 @@ pub struct Config {
     /// program on SQLite is paused before each write to this pipe, so that other programs can run
     /// first.
     pub event_pipe: Option<PathBuf>,
+    /// Whether the supervisor sees the program's writes to `event_pipe`, which [`Supervisor::stop_at_events`]
+    /// needs. This has no effect without `environment`.
+    pub watches_events: bool,
     /// Whether the program is to stop for good just before it creates its first TCP socket, and to
     /// serve as a *template* for [`Supervisor::copy`]. A program that cannot be copied, for example
     /// because it has a second thread, continues as usual. This needs `environment` and `view`.
@@ -282,6 +285,18 @@ pub struct Threads {
     pub generation: u64,
 }
 
+/// A write to the [event pipe](Config::event_pipe) at which a thread [has stopped](Supervisor::stop_at_events).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EventWrite {
+    /// The first line of the write, without the white space around it.
+    pub line: Arc<str>,
+    /// Whether the program is prepared for an error from the write. A program that is not ends its line with a
+    /// form feed, as `rowlock::report` does.
+    pub can_fail: bool,
+    /// Whether the thread belongs to another process than the program's first.
+    pub is_in_child: bool,
+}
+
 /// The stack of a goroutine at a system call.
 #[derive(Clone, Debug)]
 pub struct GoStack {
@@ -319,6 +334,8 @@ pub struct Usage {
     pub moved_ports: BTreeMap<u16, u16>,
     /// The number of connections that were refused because the [server was down](Config::is_server_down).
     pub refusals: u64,
+    /// Whether a process other than the program's first has written an event. This needs [`Config::watches_events`].
+    pub has_child_event: bool,
 }
 
 /// What remains of the changes that a program has made to a file.

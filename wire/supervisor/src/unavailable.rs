@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Config, GoStack, Threads, Usage, ViewConfig};
+use crate::{Config, EventWrite, GoStack, Threads, Usage, ViewConfig};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -186,6 +186,26 @@ impl Supervisor {
     }
 
     pub fn proceed(&self, _: usize) {
+        match self.0 {}
+    }
+
+    pub fn stop_at_events(&self, _: bool) {
+        match self.0 {}
+    }
+
+    pub fn stopped_event(&self) -> Option<EventWrite> {
+        match self.0 {}
+    }
+
+    pub fn pass_event(&self) {
+        match self.0 {}
+    }
+
+    pub fn fail_event(&self) {
+        match self.0 {}
+    }
+
+    pub fn kill_at_event(&self) {
         match self.0 {}
     }
 

@@ -55,7 +55,9 @@ macro_rules! services {
         type Driver = $driver;
 
         async fn handle(id: i64, executor: impl Executor<'_, Database = Driver>) -> HandlerOutcome {
-            rowlock::report(format!("job {id} handled"));
+            if rowlock::try_report(format!("job {id} handled")).is_err() {
+                return HandlerOutcome::retry();
+            }
             match sqlx::query($insert).bind(id).execute(executor).await {
                 Ok(_) => HandlerOutcome::ack(),
                 Err(_) => HandlerOutcome::retry(),

@@ -300,8 +300,9 @@ class Explorer:
         A ``delay`` pauses a process or slows a reply, so that leases expire and timeouts fire. A
         ``crash`` ends a process at once. A ``drop`` breaks a connection during a statement. A
         ``kill`` terminates a session on the server. An ``outage`` makes the database unavailable
-        for a while, and a ``shutdown`` sends SIGTERM. A number is the maximum for one run, and is
-        1 if it is left out. The default is ``"delay"``, or every kind after `handled`.
+        for a while, and a ``shutdown`` sends SIGTERM. An ``error`` makes the handler of `handled`
+        fail. A number is the maximum for one run, and is 1 if it is left out. The default is
+        ``"delay"``, or every kind after `handled`.
         """
         self._bounds["faults"] = kinds
         return self

@@ -9,15 +9,17 @@ const SCHEMA: &str = include_str!("../../../../benches/workers/family/schema.sql
 
 /// The table of a queue with leases. Each of the five faults can come between the handler and its
 /// acknowledgment, whereas a worker that shuts down finishes its job first.
-const WITH_LEASES: &str = "none: once; delay, crash, drop, kill, outage: twice; shutdown: once";
+const WITH_LEASES: &str =
+    "none: once; delay, crash, drop, kill, outage: twice; shutdown: once; error: retried";
 
 /// The table of a busy queue with heartbeats. A shutdown kills its worker before the end of the handler, which
 /// repeats no job, but the default budget does not reach all points.
 const WITH_HEARTBEATS: &str =
-    "none: once; delay, crash, drop, kill, outage: twice; shutdown: once so far";
+    "none: once; delay, crash, drop, kill, outage: twice; shutdown: once so far; error: retried";
 
 /// The table of a queue with locks, which no delay can make expire.
-const WITH_LOCKS: &str = "none, delay: once; crash, drop, kill, outage: twice; shutdown: once";
+const WITH_LOCKS: &str =
+    "none, delay: once; crash, drop, kill, outage: twice; shutdown: once; error: retried";
 
 /// How a worker keeps the others from handling its job.
 #[derive(Clone, Copy)]
@@ -213,7 +215,7 @@ mod designs {
         let report = ROW_LOCK.check().run();
         report.assert_is_short().assert_passes(
             "none: once; delay: once so far; crash, drop, kill, outage: twice; \
-             shutdown: once so far",
+             shutdown: once so far; error: retried",
         );
     }
 
@@ -266,12 +268,13 @@ mod designs {
             .assert_passes(WITH_LEASES);
     }
 
+    /// The default budget ends before a shutdown has struck at all writes of the leader.
     #[test]
     fn cron() {
         CRON.check()
             .run()
             .assert_is_short()
-            .assert_passes(WITH_LEASES);
+            .assert_passes(&WITH_LEASES.replace("shutdown: once", "shutdown: once so far"));
     }
 
     #[test]
@@ -322,6 +325,21 @@ mod bugs {
             .assert_says("10 jobs are waiting when the workers start");
     }
 
+    /// The error of a handler is swallowed, and its job is deleted. A handler that ignores the error would look
+    /// the same, so this is a violation only if the user has asked for errors.
+    #[test]
+    fn failure_finishes_job() {
+        let check = || LEASE.with(Bug::FailureFinishesJob);
+        check()
+            .run()
+            .assert_inconclusive("the result is unknown for `error`")
+            .assert_says("error treated as success");
+        check()
+            .faults("error")
+            .run()
+            .assert_fails("none: once; error: NEVER");
+    }
+
     /// After ten errors in a row, which take 180 s, each task ends. The process lives on and takes nothing.
     #[test]
     fn gives_up_reconnecting() {
@@ -354,7 +372,7 @@ mod bugs {
         let report = NOTIFY.with(Bug::ListenNotRenewed).run();
         report.assert_fails(
             "none: once; delay, crash: twice; drop, kill: NEVER; \
-             outage: violated: every worker keeps taking jobs; shutdown: once",
+             outage: violated: every worker keeps taking jobs; shutdown: once; error: retried",
         );
     }
 
@@ -387,14 +405,6 @@ mod bugs {
 /// and its comment names the right one. Move a test to `bugs` when a change makes it fail.
 mod known_misses {
     use super::*;
-
-    /// The error of a handler is swallowed, and its job is deleted. The right result is `NEVER` after such
-    /// an error, but no fault makes a handler fail.
-    #[test]
-    fn failure_finishes_job() {
-        let report = LEASE.with(Bug::FailureFinishesJob).run();
-        report.assert_passes(WITH_LEASES);
-    }
 
     /// A row gets its number at its `INSERT`. If a later number commits first, the cursor passes the earlier
     /// row. The right result is `NEVER` for `none` or `delay`, but the one producer commits each job before

@@ -221,7 +221,14 @@ impl Worker {
         }
         let numbers = job.items.clone().unwrap_or(job.id.to_string());
         for number in numbers.split(' ') {
-            self.process.report(format!("job {number} handled"));
+            if self
+                .process
+                .try_report(format!("job {number} handled"))
+                .await
+                .is_err()
+            {
+                return false;
+            }
         }
         true
     }

@@ -65,6 +65,8 @@ impl Follower<'_, '_> {
                     self.forget_sessions(process);
                 }
             }
+            // The program has not stopped before its event here, and the next step takes that event.
+            Some(ClientAction::Release(..)) => {}
             // A reply is delayed only so that a disruption can arrive before it.
             Some(ClientAction::HoldReply) => self
                 .slowed

@@ -277,6 +277,8 @@ fn label(entry: &Entry) -> String {
         Happening::Commit => "commits",
         Happening::Rollback => "is rolled back",
         Happening::Fault(Fault::Crash) => "crashes",
+        Happening::Fault(Fault::Error) => "handler fails",
+        Happening::Fault(Fault::HandlerCrash) => "handler is killed",
         Happening::Fault(Fault::Pause) => "pauses",
         Happening::Fault(Fault::SlowReply) => "slow reply",
         Happening::Fault(Fault::SlowStatement) => "slow statement",

@@ -159,7 +159,10 @@ impl PropertyChecker {
             && !global.has_given_up();
         match end {
             TerminalKind::Finished => {
-                let queries = self.check(global, |property| property.kind == PropertyKind::AtEnd);
+                let has_exempt_job = !global.config.exempt_events.is_empty();
+                let queries = self.check(global, |property| {
+                    property.kind == PropertyKind::AtEnd && !has_exempt_job
+                });
                 match queries.and_then(|()| global.check_monitors_at_end()) {
                     Err(PathAbort::Violation { .. }) if global.config.has_lasting_workers => {
                         global.findings.has_unfinished_job = true;

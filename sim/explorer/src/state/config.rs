@@ -80,6 +80,9 @@ pub(crate) struct Config {
     /// In the live mode, the highest number of a job that may be handled again. While episodes run, that
     /// is any job, because their judge decides about a repetition. The replay of a counterexample lowers it.
     pub(crate) excused_jobs: u32,
+    /// In the live mode, the events of the jobs that need not be handled, because their handlers have failed. Other
+    /// end conditions cannot tell such a job from a lost one, so they are not checked unless this is empty.
+    pub(crate) exempt_events: Vec<std::sync::Arc<str>>,
     /// Whether the bounds allow a fault that can interrupt a process: a crash, a terminated session,
     /// a lost connection or a cancellation.
     pub(crate) has_faults: bool,

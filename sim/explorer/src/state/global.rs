@@ -437,6 +437,7 @@ impl GlobalState {
             has_longest_pauses: true,
             has_lasting_workers: false,
             excused_jobs: 0,
+            exempt_events: Vec::new(),
             has_faults: [bounds.crashes, bounds.kills, bounds.drops, bounds.cancels] != [0; 4],
             has_clock_budget: bounds.clock > 0,
             has_default_clock: false,

@@ -1,12 +1,12 @@
 //! The choices that only the live mode has: starting a worker, adding a job, holding back a reply,
-//! and the stages of an outage or a shutdown. The live mode checks workers that never exit, by
+//! a failing handler, and the stages of an outage or a shutdown. The live mode checks workers that never exit, by
 //! running them under random schedules and faults.
 //!
 //! `GlobalState::choices` lists none of these choices, so only the scheduler of the live mode, or a
 //! replay of its schedule, makes them. No bound on faults applies in this mode, and the clock can
 //! advance by any amount.
 
-use rowlock_model::client_action::{ClientAction, Disruption};
+use rowlock_model::client_action::{ClientAction, Disruption, Release};
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
@@ -22,7 +22,10 @@ pub(crate) const OUTAGE_START_REQUEST: u32 = START_REQUEST - 1;
 pub(super) fn is_unlisted(action: &ClientAction) -> bool {
     matches!(
         action,
-        ClientAction::Enqueue(_) | ClientAction::HoldReply | ClientAction::Disrupt(_)
+        ClientAction::Enqueue(_)
+            | ClientAction::HoldReply
+            | ClientAction::Disrupt(_)
+            | ClientAction::Release(Release::Fail | Release::Kill, _)
     )
 }
 
@@ -30,7 +33,7 @@ pub(super) fn is_unlisted(action: &ClientAction) -> bool {
 /// new connection, a reported event or a call to a service. Sleeps and other waits are not.
 fn is_activity(pending: &Pending) -> bool {
     match &pending.action {
-        Action::Run(..) | Action::Connect => true,
+        Action::Run(..) | Action::Connect | Action::Local(ClientAction::Release(..)) => true,
         Action::Local(action) => action.is_effect(),
         _ => false,
     }

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use rowlock_engine::{interrupt, panics};
 use rowlock_model::Value;
+use rowlock_model::client_action::{ClientAction, Release};
+use rowlock_model::fault::NO_JOB_IS_LOST;
+use rowlock_model::program::REPORT_STEP;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::server_id::UUID_NODE;
 
@@ -12,6 +15,7 @@ use super::global::{GlobalState, PathAbort, StepEffects};
 use super::learned::Fact;
 use super::monitor::{CommittedState, MonitorResult, Observation, ObservationKind};
 use super::object::ExplorerObject;
+use super::trie::Action;
 
 impl GlobalState {
     /// Passes the observations of the last choice to the monitors.
@@ -19,7 +23,56 @@ impl GlobalState {
         let effects = std::mem::take(&mut self.effects);
         let result = self.emit_observations(choice, &effects);
         self.effects = effects;
+        if let Some((process, line)) = self.exempt_failure() {
+            self.exempt_job(process, line);
+        }
         result
+    }
+
+    /// Returns the process and the event of the last choice, if that has made the handler of an
+    /// [exempt](super::config::Config::exempt_events) job fail. A replay knows those jobs in advance.
+    fn exempt_failure(&self) -> Option<(usize, Arc<str>)> {
+        self.config.exempt_events.first()?;
+        let (node, at) = self.effects.request?;
+        let process = usize::from(self.effects.process?);
+        let trie = &self.tries[self.config.actors[process].trie];
+        match &trie.node(node).pending[at].action {
+            Action::Local(ClientAction::Release(Release::Fail | Release::Kill, line))
+                if self.config.exempt_events.contains(line) =>
+            {
+                Some((process, Arc::clone(line)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Lets the property `no job is lost`, and no other, count the event `line` as if `process` had reported it.
+    pub(crate) fn exempt_job(&mut self, process: usize, line: Arc<str>) {
+        let Some(at) = self
+            .monitors
+            .iter()
+            .position(|it| it.name() == NO_JOB_IS_LOST)
+        else {
+            return;
+        };
+        let id = ProcessId(process as u8);
+        let observation = Observation {
+            choice: Choice::Advance(0),
+            process: Some(id),
+            name: &self.config.actors[process].name,
+            follows_timeout: false,
+            is_schema_race: false,
+            kind: ObservationKind::Emitted {
+                name: REPORT_STEP,
+                values: &[Value::Text(line)],
+            },
+        };
+        // This property has no query.
+        let mut run = |_: &str, _: &[Value]| Ok(Vec::new());
+        let mut committed = CommittedState { run: &mut run };
+        let state = self.state.monitor_states[at];
+        let (after, _) = self.monitors[at].observe(state, &observation, &mut committed);
+        self.set_monitor(at, after);
     }
 
     fn emit_observations(
@@ -173,6 +226,9 @@ impl GlobalState {
     /// Runs the monitors' checks of a complete execution.
     pub(crate) fn check_monitors_at_end(&mut self) -> Result<(), PathAbort> {
         for at in 0..self.monitors.len() {
+            if !self.config.exempt_events.is_empty() && self.monitors[at].name() != NO_JOB_IS_LOST {
+                continue;
+            }
             let result = self.monitors[at].end(self.state.monitor_states[at]);
             self.handle_monitor_result(at, result)?;
         }

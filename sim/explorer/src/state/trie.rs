@@ -249,7 +249,7 @@ pub(crate) struct Trie {
     pub(super) external: Option<Rc<dyn ExternalProgram>>,
     /// The program that the process represents in the live mode. Its histories are so long that they
     /// are not replayed just to check that it is deterministic.
-    pub(super) live: Option<Rc<dyn LiveProgram>>,
+    pub(crate) live: Option<Rc<dyn LiveProgram>>,
     nodes: Vec<Node>,
     /// The digest of the history of each node.
     pub(crate) digests: Digests,

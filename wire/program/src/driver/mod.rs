@@ -16,13 +16,14 @@ mod timers;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use rowlock_model::client_action::Disruption;
+use rowlock_model::client_action::{Disruption, Release};
 
 pub use self::timers::{
     Pace, Sleep, SleepEnd, SleepLimit, coarse_duration, horizon, longest_duration, sleep,
 };
 use crate::{
-    Activity, Admission, Call, CallResponse, ConnectionId, Instance, ProgramError, ServerState,
+    Activity, Admission, Call, CallResponse, ConnectionId, EventWrite, Instance, ProgramError,
+    ServerState,
 };
 
 /// How long a program that has contacted an external service must be idle before Rowlock assumes
@@ -42,6 +43,8 @@ pub enum Input<'a> {
     Request(&'a str),
     /// Resumes this thread, which has [stopped](crate::Program::stops) at the lock of a SQLite file.
     Proceed(usize),
+    /// Releases the thread that has [stopped at an event](Driven::stopped_event).
+    Release(Release),
     /// Moves the program's monotonic clock to its first timer, and expires that timer.
     Timer,
     /// Ends an HTTP server that has responded to its requests. It then reports a successful exit.
@@ -113,6 +116,16 @@ pub trait Driven: Debug + Send {
     /// Sends the idle program `SIGTERM`, or changes the answer to its new connections. The caller
     /// must close the existing connections if the disruption ends them.
     fn disrupt(&mut self, disruption: Disruption);
+
+    /// Sets whether a thread stops just before it reports an event, until it gets [`Input::Release`]. A process
+    /// does so only if its events are [watched](crate::Program::with_watched_events). Call this before each input.
+    fn stop_at_events(&mut self, is_stopping: bool);
+
+    /// Returns the event before which a thread of the idle program has stopped, if one has.
+    fn stopped_event(&self) -> Option<EventWrite>;
+
+    /// Returns whether a child process of the program is known to have reported an event.
+    fn has_child_event(&self) -> bool;
 
     /// Decides how the caller must answer a connection that the program has just opened.
     fn admit(&mut self) -> Admission;

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock_model::client_action::Disruption;
+use rowlock_model::client_action::{Disruption, Release};
 
 use super::Instance;
 use crate::driver::{Clock, Driven, Input, Reaction};
-use crate::{Admission, ProgramError, ServerState, Supervisor};
+use crate::{Admission, EventWrite, ProgramError, ServerState, Supervisor};
 
 /// The shortest and the longest pause between two checks for idleness.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
@@ -65,6 +65,17 @@ impl Instance {
         })
     }
 
+    fn release(&mut self, release: Release) {
+        self.note_input();
+        if let Some(supervisor) = self.supervisor() {
+            match release {
+                Release::Proceed => supervisor.pass_event(),
+                Release::Fail => supervisor.fail_event(),
+                Release::Kill => supervisor.kill_at_event(),
+            }
+        }
+    }
+
     fn take_traffic(&mut self) -> Reaction {
         Reaction {
             activities: std::mem::take(&mut self.activities),
@@ -88,6 +99,7 @@ impl Driven for Instance {
             }
             Input::Request(title) => self.send_request(title),
             Input::Proceed(thread) => self.proceed(thread),
+            Input::Release(release) => self.release(release),
             Input::Timer => drop(self.expire_timer()),
             Input::Stop => self.stop_server(),
         }
@@ -163,6 +175,20 @@ impl Driven for Instance {
 
     fn disrupt(&mut self, disruption: Disruption) {
         Instance::disrupt(self, disruption);
+    }
+
+    fn stop_at_events(&mut self, is_stopping: bool) {
+        if let Some(supervisor) = self.supervisor() {
+            supervisor.stop_at_events(is_stopping);
+        }
+    }
+
+    fn stopped_event(&self) -> Option<EventWrite> {
+        self.supervisor()?.stopped_event()
+    }
+
+    fn has_child_event(&self) -> bool {
+        self.supervisor().is_some_and(|s| s.usage().has_child_event)
     }
 
     fn admit(&mut self) -> Admission {

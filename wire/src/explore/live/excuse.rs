@@ -40,7 +40,8 @@ impl Excuse {
         }
     }
 
-    fn note_disconnect(&mut self, now: i64) {
+    /// Notes that the worker has lost a connection. A failure of its handler excuses an exit in the same way.
+    pub(super) fn note_disconnect(&mut self, now: i64) {
         self.disconnected_at = Some(now);
         self.is_in_doubt = true;
     }

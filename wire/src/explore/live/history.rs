@@ -14,10 +14,10 @@ use rowlock_engine::splitmix;
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_model::ErrorClass;
 use rowlock_model::call_stack::CallStack;
-use rowlock_model::client_action::Disruption;
+use rowlock_model::client_action::{Disruption, Release};
 use rowlock_model::leftover::Leftover;
 use rowlock_model::rewrite::Rewriter;
-use rowlock_program::{Files, Program, seed};
+use rowlock_program::{EventWrite, Files, Program, seed};
 
 use super::SeriesSeed;
 use crate::explore::calls::{Exchange, RecordedCall};
@@ -54,16 +54,20 @@ pub(super) enum Input {
     /// The number of a job, on the standard input of a producer.
     Job(u32),
     Disruption(Disruption),
+    /// The end of a stop before an event.
+    Release(Release),
 }
 
 impl Input {
-    /// Returns whether the input belongs to an outage or a shutdown, or reports a lost connection.
+    /// Returns whether the input belongs to an outage or a shutdown, reports a lost connection, or makes
+    /// a handler fail.
     fn is_fault(&self) -> bool {
         match self {
             Input::Reply(_, reply) | Input::Notification(_, reply) => {
                 let error = reply.response.error();
                 error.is_some_and(|error| error.class == ErrorClass::ConnectionLost)
             }
+            Input::Release(release) => *release != Release::Proceed,
             input => matches!(input, Input::Disruption(_)),
         }
     }
@@ -89,6 +93,21 @@ pub(super) struct Step {
     /// Whether the input is `SIGTERM`, and has ended the program at once. That is not so if a handler
     /// has reported or sent something, and has then raised the signal again.
     pub(super) is_unhandled_signal: bool,
+    /// The value of [`Histories::stops_at_events`] during this step.
+    stops_at_events: bool,
+    /// The event before which the program has stopped. The next input must then release it.
+    pub(super) stopped_event: Option<EventWrite>,
+}
+
+impl Step {
+    /// Gives another run of the program the input of this step. Returns its reaction, unless it fails or sends
+    /// other statements than the original run.
+    fn repeat(&self, run: &mut Run, limits: &ProgramLimits) -> Option<Behavior> {
+        run.stop_at_events(self.stops_at_events);
+        let input = (&self.input, self.exchange.as_ref());
+        let behavior = deliver(run, input, self.time, limits).ok()?;
+        are_alike(&behavior, &self.behavior).then_some(behavior)
+    }
 }
 
 /// One run of a worker or producer, with its steps since its start.
@@ -123,6 +142,10 @@ pub(super) struct Histories {
     /// Whether the series has had an outage. The program learns at once of the sessions that an outage
     /// ends, so no ping can wrongly succeed on them.
     pub(super) has_outage: bool,
+    /// Whether the runs stop before their events, because a fault is aimed at one.
+    pub(super) stops_at_events: bool,
+    /// Whether a child process of some run has reported an event.
+    pub(super) has_child_event: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,
     /// Whether the steps of a run [can explain](Stop::is_due_to_run) `cutoff`.
@@ -146,6 +169,7 @@ fn deliver(
     match input {
         Input::Start => {}
         Input::Disruption(disruption) => run.disrupt(*disruption),
+        Input::Release(release) => run.release(*release),
         Input::Job(job) => run.request_job(*job)?,
         Input::Timer => return run.expire_due_timers(time, limits),
         Input::Notification(session, reply) => run.notify(*session, reply),
@@ -178,6 +202,8 @@ impl Histories {
             runs: 0,
             ends_by_itself: false,
             has_outage: false,
+            stops_at_events: false,
+            has_child_event: false,
             rewriter: None,
             cutoff: None,
             has_stopped_run: false,
@@ -215,9 +241,13 @@ impl Histories {
             match &step.input {
                 Input::Reply(session, reply) => transcript.add_reply(*session, reply),
                 Input::Notification(session, reply) => transcript.add_notification(*session, reply),
-                // A debugged program gets no outage or signal, so its replies end here.
-                Input::Disruption(_) => break,
-                Input::Start | Input::Timer | Input::Response(_) | Input::Job(_) => {}
+                // A debugged program gets no outage, signal or failing handler, so its replies end here.
+                Input::Disruption(_) | Input::Release(Release::Fail | Release::Kill) => break,
+                Input::Start
+                | Input::Timer
+                | Input::Response(_)
+                | Input::Job(_)
+                | Input::Release(Release::Proceed) => {}
             }
             transcript.add_behavior(&step.behavior);
         }
@@ -306,8 +336,10 @@ impl Histories {
         } else {
             run.refusals()
         };
+        run.stop_at_events(self.stops_at_events);
         let behavior = deliver(&mut run, (&input, exchange.as_ref()), time, limits);
         let behavior = behavior.inspect_err(|stop| self.cut_off(stop)).ok()?;
+        self.has_child_event |= !behavior.events.is_empty() && run.has_child_event();
         let step = Step {
             refusals: run.refusals() - earlier_refusals,
             is_unhandled_signal: input == Input::Disruption(Disruption::Terminate)
@@ -321,6 +353,8 @@ impl Histories {
             timer_due: run.timer_due(),
             is_catching_up: run.is_between_missed_polls(),
             has_unread_job: run.has_unread_job(),
+            stops_at_events: self.stops_at_events,
+            stopped_event: run.stopped_event(),
             behavior,
         };
         let id = self.steps.len();
@@ -361,9 +395,7 @@ impl Histories {
                 .launch(&history.program, history.key, Denials::default())
                 .ok()?;
             for step in (0..wait.timer).map(step) {
-                let input = (&step.input, step.exchange.as_ref());
-                let behavior = deliver(&mut run, input, step.time, limits).ok()?;
-                are_alike(&behavior, &step.behavior).then_some(())?;
+                step.repeat(&mut run, limits)?;
             }
             let time = step(wait.timer - 1).time;
             deliver(&mut run, (&step(wait.reply).input, None), time, limits).ok()
@@ -411,10 +443,7 @@ impl Histories {
         let run = self.launch(&program, history.key, Denials::default());
         let mut run = run.ok()?;
         for &id in steps {
-            let step = &self.steps[id].0;
-            let input = (&step.input, step.exchange.as_ref());
-            let behavior = deliver(&mut run, input, step.time, limits).ok()?;
-            are_alike(&behavior, &step.behavior).then_some(())?;
+            let behavior = self.steps[id].0.repeat(&mut run, limits)?;
             let stacks = behavior.stacks.into_iter();
             logged.extend(stacks.map(|(session, stack)| ((id, session), stack)));
         }

@@ -159,6 +159,14 @@ impl LiveProgram for Shared {
         }
     }
 
+    fn stop_at_events(&self, is_stopping: bool) {
+        self.0.borrow_mut().stops_at_events = is_stopping;
+    }
+
+    fn has_child_event(&self) -> bool {
+        self.0.borrow().has_child_event
+    }
+
     fn forget(&self) {
         self.0.borrow_mut().forget();
     }

@@ -12,11 +12,11 @@ use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::ClientReply;
 use rowlock_explorer::runtime::{RequestOrigin, SimHost, SimSession};
 use rowlock_explorer::{Worker, output_tail};
-use rowlock_model::client_action::{ClientAction, Disruption};
+use rowlock_model::client_action::{ClientAction, Disruption, Release};
 use rowlock_model::program::{CALL_STEP, WAKE_STEP};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{Host, Session, Value};
-use rowlock_program::{Exit, Program};
+use rowlock_program::{EventWrite, Exit, Program};
 
 use super::commits::Transaction;
 use super::excuse::Excuse;
@@ -61,8 +61,8 @@ enum Arrival {
 /// How a run has ended.
 struct Ending {
     exit: Exit,
-    /// Whether the program had lost a connection, timed out or got `SIGTERM`. Its exit is then
-    /// treated like a crash, and not as a bug.
+    /// Whether the program had lost a connection, timed out, got `SIGTERM` or had a handler fail. Its
+    /// exit is then treated like a crash, and not as a bug.
     is_excused: bool,
     /// The last part of the program's output.
     output: String,
@@ -191,6 +191,15 @@ async fn perform(host: &SimHost, step: &str, actions: Vec<ClientAction>) -> usiz
     chosen.expect("the simulator performs one of the actions")
 }
 
+/// Waits until the explorer decides what becomes of the event before which a worker has stopped.
+async fn await_release(host: &SimHost, write: &EventWrite) -> Release {
+    let mut releases = vec![Release::Proceed];
+    releases.extend(write.can_fail.then_some(Release::Fail));
+    releases.extend(write.is_in_child.then_some(Release::Kill));
+    let action = |release: &Release| ClientAction::Release(*release, Arc::clone(&write.line));
+    releases[perform(host, "handler", releases.iter().map(action).collect()).await]
+}
+
 async fn timer(host: &SimHost, wait_micros: Option<i64>) {
     let Some(micros) = wait_micros else {
         return pending().await;
@@ -301,6 +310,13 @@ async fn follow(
         }
 
         let (input, call) = loop {
+            if let Some(write) = &step.stopped_event {
+                let release = await_release(host, write).await;
+                if release != Release::Proceed {
+                    excuse.note_disconnect(host.tick(0));
+                }
+                break (Input::Release(release), None);
+            }
             let is_idle = sent_at.is_empty() && calls.is_empty();
             if let Some(producer) = &mut producer
                 && let Some(job) = producer.advance_stage(is_idle, step.has_unread_job)

@@ -151,6 +151,7 @@ impl Run {
         self.exit.is_some()
             || self.awaits_reply()
             || !self.arrivals().is_empty()
+            || self.stopped_event().is_some()
             || self.when_idle == WhenIdle::Return
     }
 

@@ -1,12 +1,12 @@
 //! The inputs that a run gets from the scheduler of the live mode: its timers, the numbers of jobs,
-//! outages and shutdowns.
+//! outages, shutdowns, and the faults that strike a handler.
 
 use std::time::Duration;
 
 use rowlock_model::DbError;
-use rowlock_model::client_action::Disruption;
-use rowlock_program::driver::{Pace, SleepLimit};
-use rowlock_program::{Exit, closing_error};
+use rowlock_model::client_action::{Disruption, Release};
+use rowlock_program::driver::{Input, Pace, SleepLimit};
+use rowlock_program::{EventWrite, Exit, closing_error};
 
 use super::backlog::Backlog;
 use super::{Behavior, Run};
@@ -29,6 +29,25 @@ impl Run {
         if disruption.ends_connections() {
             self.backlog = Backlog::default();
         }
+    }
+
+    /// Sets whether the program stops before its events in its reaction to the next input.
+    pub(in crate::explore) fn stop_at_events(&mut self, is_stopping: bool) {
+        self.program.stop_at_events(is_stopping);
+    }
+
+    /// Returns the event before which the idle program has stopped, if it has.
+    pub(in crate::explore) fn stopped_event(&self) -> Option<EventWrite> {
+        self.program.stopped_event().filter(|_| self.exit.is_none())
+    }
+
+    /// Releases the program from its [stop](Self::stopped_event).
+    pub(in crate::explore) fn release(&mut self, release: Release) {
+        self.program.give(Input::Release(release));
+    }
+
+    pub(in crate::explore) fn has_child_event(&self) -> bool {
+        self.program.has_child_event()
     }
 
     pub(in crate::explore) fn is_in_outage(&self) -> bool {

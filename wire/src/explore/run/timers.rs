@@ -213,6 +213,7 @@ impl Run {
         self.exit.is_some()
             || !self.closed.is_empty()
             || !self.events.is_empty()
+            || self.stopped_event().is_some()
             || !self.new_calls.is_empty()
             || !self.responses.is_empty()
             || self

@@ -16,13 +16,11 @@ use nix::unistd::Pid;
 
 use super::arch::Registers;
 use super::elf;
+use super::events::WRITES;
 use super::redirect::{add_filter, map_scratch};
 use super::runtimes::contains_go;
 use super::tracer::{Answer, Call, State};
 use crate::GoStack;
-
-/// The system calls with which Go's package `net` writes to a TCP connection.
-const WRITES: [i64; 2] = [libc::SYS_write, libc::SYS_writev];
 
 /// The number of frames after which the rest of a stack is left unread.
 const FRAMES_MAX: usize = 256;

@@ -10,6 +10,7 @@
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which of those threads are still asleep.
 //! * `go_stacks` records the stacks from which a Go program writes to its sockets.
+//! * `events` stops a thread before it writes an event, and can make that write fail.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
 //! * `view` protects the real files from changes, with the mounts that `overlay` makes on the
@@ -21,6 +22,7 @@
 mod arch;
 mod copies;
 mod elf;
+mod events;
 mod files;
 mod filter;
 mod go_stacks;
@@ -62,10 +64,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, gettid};
 use rustix::event::{EventfdFlags, eventfd};
 
+use self::events::Decision;
 use self::template::Role;
 use self::tracer::State;
 pub use self::view::{Layer, View, can_confine};
-use crate::{Config, GoStack, Threads, Usage, sys};
+use crate::{Config, EventWrite, GoStack, Threads, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -346,6 +349,35 @@ impl Supervisor {
     /// `Stop::thread`. The program must be idle.
     pub fn proceed(&self, thread: usize) {
         lock(&self.state).proceed(thread);
+    }
+
+    /// Sets whether a thread stops before it writes an event, which needs [`Config::watches_events`]. Threads that
+    /// have already stopped stay stopped. Call this before each input, because it also ends the effect of
+    /// [`fail_event`](Self::fail_event).
+    pub fn stop_at_events(&self, is_stopping: bool) {
+        lock(&self.state).events.prepare_input(is_stopping);
+    }
+
+    /// Returns the write at which a thread of the idle program has stopped. If several threads have stopped, it is
+    /// the write whose line sorts first.
+    pub fn stopped_event(&self) -> Option<EventWrite> {
+        let state = lock(&self.state);
+        state.events.first_stop().map(|(_, write)| write.clone())
+    }
+
+    /// Lets the [stopped write](Self::stopped_event) proceed.
+    pub fn pass_event(&self) {
+        lock(&self.state).release_event(Decision::Proceed);
+    }
+
+    /// Makes the [stopped write](Self::stopped_event) fail with `EIO`.
+    pub fn fail_event(&self) {
+        lock(&self.state).release_event(Decision::Fail);
+    }
+
+    /// Kills the process of the [stopped write](Self::stopped_event), and no other.
+    pub fn kill_at_event(&self) {
+        lock(&self.state).kill_at_event();
     }
 
     /// Suspends the timeouts of all waits that are now in progress, or reinstates them if `is_held`

@@ -7,7 +7,7 @@
 use std::cell::LazyCell;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -259,12 +259,6 @@ impl State {
     fn is_rowlocks_file(&self, path: &Path) -> bool {
         let mut views = self.config.view.iter();
         views.any(|view| view.owns(path)) && !self.is_beside_sqlite_file(path)
-    }
-
-    fn writes_event(&self, call: &Call) -> bool {
-        let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-        let pipe = self.config.event_pipe.as_deref().and_then(identity);
-        pipe.is_some() && pipe == identity(call.file_link().as_ref())
     }
 
     /// Returns whether a `connect` may lead to an external service, such as a mail server. That is

@@ -20,6 +20,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
 use super::arch::{Registers, calls};
+use super::events::Events;
 use super::files::{self, FileLog};
 use super::go_stacks::GoStacks;
 use super::identity::TAKES_PID;
@@ -175,6 +176,7 @@ pub(super) struct State {
     pub(super) usage: Usage,
     pub(super) files: FileLog,
     pub(super) go_stacks: GoStacks,
+    pub(super) events: Events,
     /// The latest listing of each directory with private entries, by the process and the descriptor that read it.
     pub(super) listings: BTreeMap<(Pid, i32, PathBuf), Listing>,
     /// Whether the program has the second seccomp filter, which intercepts `execve` so that its
@@ -265,6 +267,7 @@ impl State {
             usage: Usage::default(),
             files: FileLog::default(),
             go_stacks: GoStacks::default(),
+            events: Events::default(),
             listings: BTreeMap::new(),
             stops_at_executions: false,
             own_sockets: BTreeSet::new(),
@@ -402,6 +405,7 @@ impl State {
             self.unannounced.remove(&tid);
             self.leaving.remove(&tid);
             self.clock.forget(tid);
+            self.events.forget(tid);
             self.go_stacks.forget(tid);
             if self.processes.first() == Some(&tid) {
                 self.exit_status.get_or_insert(ExitStatus::from_raw(status));
@@ -527,6 +531,9 @@ impl State {
         self.check_signal(call)?;
         self.watch_for_copies(call);
         if let Some(answer) = self.watch_go_writes(call)? {
+            return Ok(answer);
+        }
+        if let Some(answer) = self.watch_events(call)? {
             return Ok(answer);
         }
         let redirected = match self.redirect(call)? {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::trace::Reason;
-use rowlock_model::client_action::ClientAction;
+use rowlock_model::client_action::{ClientAction, Release};
 use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::Statement;
@@ -436,7 +436,11 @@ impl<'a> Narrator<'a> {
                     Fault::Kill
                 }
                 Choice::LoseConnection(_, _, loss) => Fault::Drop(loss),
-                _ => continue,
+                _ => match step.event.action() {
+                    Some(ClientAction::Release(Release::Fail, _)) => Fault::Error,
+                    Some(ClientAction::Release(Release::Kill, _)) => Fault::HandlerCrash,
+                    _ => continue,
+                },
             };
             let what = Happening::Fault(fault);
             faults.push(match self.run.calls.iter().find(|call| call.start == at) {

@@ -126,6 +126,9 @@ fn replay_with_story(
     run: &mut SeriesRun<'_, Simulator<'_>>,
     failure: &Failure,
 ) -> Result<Violation, ExploreError> {
+    let exempt = failure.history.summary().exempt.iter();
+    run.runner.exploration.global.config.exempt_events =
+        exempt.map(|(_, line)| line.clone()).collect();
     let mut violation = run
         .runner
         .replay(&failure.steps, failure.finding.excused_jobs)?;

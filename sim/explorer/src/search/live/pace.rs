@@ -721,7 +721,13 @@ impl Pace {
         let is_unmet = summary.episode.unmet.is_some();
         let is_handling =
             has_contract && is_unmet && summary.episode.is_handling && !judge.excuses_all_jobs();
-        let awaits_job = is_unmet && self.is_long_quiet(plan, quiet_steps);
+        // Many queues never retry a failed job, so the wait for a retry is the usual case, and must be cheap.
+        let awaits_retry = summary
+            .own_faults()
+            .iter()
+            .any(|it| it.fault.fails_handler())
+            && situation.now - self.lull.since > SETTLING;
+        let awaits_job = is_unmet && (awaits_retry || self.is_long_quiet(plan, quiet_steps));
         let awaits_repetition = has_contract
             && !is_unmet
             && plan.settling.micros > LONG_SETTLING

@@ -196,6 +196,9 @@ pub(crate) enum Action {
     Crash(Vec<usize>),
     /// The clock advances by this much. To any workers that are running, this is like a suspension.
     Advance(i64),
+    /// A job whose handler [fails](Fault::fails_handler) in this episode need not be handled any more, unless
+    /// it already has been. A queue may give up on such a job, but must still handle all others.
+    ExemptFailedJob,
     /// The episode and its run end at once, and the unfinished jobs do not count as lost.
     End,
 }
@@ -263,12 +266,18 @@ impl Fault {
     pub(crate) fn kind(self) -> FaultKind {
         match self.injection {
             Injection::Pause | Injection::SlowReply | Injection::SlowStatement => FaultKind::Delay,
-            Injection::Crash => FaultKind::Crash,
+            Injection::Crash | Injection::HandlerCrash => FaultKind::Crash,
             Injection::Drop(_) => FaultKind::Drop,
             Injection::Kill(_) => FaultKind::Kill,
             Injection::Outage(_) => FaultKind::Outage,
             Injection::Shutdown => FaultKind::Shutdown,
+            Injection::Error => FaultKind::Error,
         }
+    }
+
+    /// Returns whether the fault ends one call of a handler before its event, and leaves the worker running.
+    pub(crate) fn fails_handler(self) -> bool {
+        matches!(self.injection, Injection::Error | Injection::HandlerCrash)
     }
 
     /// Returns whether the fault only makes a worker slow.
@@ -296,6 +305,10 @@ pub(crate) enum Injection {
     Kill(Victim),
     Outage(OutageForm),
     Shutdown,
+    /// The write of an event returns an error. This is possible only [before](Moment::Before) an event.
+    Error,
+    /// The child process that is about to report an event is killed, and the rest of its worker keeps running.
+    HandlerCrash,
 }
 
 /// The session that the server terminates.
@@ -418,7 +431,20 @@ impl Rule {
 
     /// Returns whether the rule injects a fault, or has no meaning without one.
     pub(crate) fn belongs_to_fault(&self) -> bool {
-        self.fault().is_some() || matches!(self.trigger, Trigger::LateInFault { .. })
+        self.fault().is_some()
+            || matches!(self.trigger, Trigger::LateInFault { .. })
+            || self.action == Action::ExemptFailedJob
+    }
+
+    /// Returns the program that must stop before its events, so that the rule can strike inside its handler.
+    /// Otherwise a program runs on after an event until its next wait, and reads its clock before any pause.
+    pub(crate) fn stopped_program(&self) -> Option<usize> {
+        let place = self.trigger.place()?;
+        let fault = self.fault()?;
+        let needs_stop = fault.fails_handler() || fault.injection == Injection::Pause;
+        let is_before_event =
+            place.kind == PlaceKind::Event && self.trigger.moment() == Some(Moment::Before);
+        (needs_stop && is_before_event).then_some(place.program)
     }
 }
 
@@ -546,6 +572,11 @@ impl Plan {
             {
                 Err("a statement can be slow or lose its connection only before it is executed")
             }
+            (_, Some(Injection::Error | Injection::HandlerCrash))
+                if rule.stopped_program().is_none() =>
+            {
+                Err("a handler can fail only before an event")
+            }
             _ => Ok(()),
         }
     }
@@ -560,6 +591,7 @@ impl Plan {
             | Action::Inject(_)
             | Action::Hold
             | Action::Advance(_)
+            | Action::ExemptFailedJob
             | Action::End => &[],
         });
         acted_on.copied().chain(self.suspect())

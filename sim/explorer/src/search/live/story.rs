@@ -39,7 +39,11 @@ pub(crate) fn lasting_faults(roster: &Roster, history: &History) -> Vec<Entry> {
             Injection::Outage(form) if form.is_total => Fault::Outage,
             Injection::Outage(_) => Fault::Unreachable,
             Injection::Shutdown => Fault::Shutdown,
-            Injection::Crash | Injection::Drop(_) | Injection::Kill(_) => return None,
+            Injection::Crash
+            | Injection::Drop(_)
+            | Injection::Kill(_)
+            | Injection::Error
+            | Injection::HandlerCrash => return None,
         };
         let mut entries = history.entries().iter();
         let end = entries.find(|entry| matches!(entry.record, Record::FaultEnded(it) if it == at));
@@ -75,6 +79,10 @@ fn describe(roster: &Roster, injected: &InjectedFault, end_micros: i64) -> Strin
             format!("`{label}` is held up for a moment")
         }
         (Injection::Crash, _) => format!("`{label}` crashes in step {step}"),
+        (Injection::Error, _) => format!("the handler of `{label}` fails in step {step}"),
+        (Injection::HandlerCrash, _) => {
+            format!("only the process that runs the handler of `{label}` is killed in step {step}")
+        }
         (Injection::Pause, Some(after)) => {
             format!("`{label}` pauses for {length} after step {after}")
         }
@@ -239,7 +247,13 @@ pub(crate) fn tell(
                 others.join(" and ")
             )
         }));
-        let fault = if stall.doubt.has_lost_connection {
+        let fault = if summary
+            .faults
+            .last()
+            .is_some_and(|it| it.fault.fails_handler())
+        {
+            FaultKind::Error.with_article()
+        } else if stall.doubt.has_lost_connection {
             finding.fault.map_or("a fault", FaultKind::with_article)
         } else {
             "the shutdown of another worker"

@@ -6,9 +6,11 @@
 //! * `sweep` aims a fault at each point of the workers in turn, and `random` draws plans at random.
 //! * `job_path` finds the core points, with which a sweep begins.
 //! * `backlog` lets jobs age before the workers start, and adds enough of them to keep the workers busy.
+//! * `failure` makes the handler of a job fail.
 //! * `simpler` proposes simpler plans for a run that violates a property.
 
 pub(crate) mod backlog;
+pub(crate) mod failure;
 pub(crate) mod job_path;
 mod random;
 pub(crate) mod simpler;
@@ -260,6 +262,10 @@ fn needs_statement(injection: Injection, moment: Moment) -> bool {
         Injection::Outage(_) | Injection::Shutdown => {
             matches!(moment, Moment::Before | Moment::InFlight)
         }
-        Injection::Crash | Injection::Pause | Injection::Kill(_) => false,
+        Injection::Crash
+        | Injection::Pause
+        | Injection::Kill(_)
+        | Injection::Error
+        | Injection::HandlerCrash => false,
     }
 }

@@ -112,6 +112,8 @@ fn draw_fault(
             Injection::Outage(OutageForm::nth(sampler.below(4))),
         ),
         FaultKind::Shutdown => (Timing::draw(sampler), Injection::Shutdown),
+        // Only the sweep can judge a failed job, because that takes further runs.
+        FaultKind::Error => return None,
     };
     let needs_statement =
         matches!(timing, Timing::At(moment) if needs_statement(injection, moment));

@@ -35,6 +35,7 @@ pub(crate) enum Part {
     /// The [late starts](Sweep::add_late_starts), each of which begins a new run.
     LateStarts,
     /// The [failing queries](Sweep::add_failing_queries), each of which is followed by solos that end the run.
+    /// The [death of a handler's process](Sweep::add_handler_faults) belongs here for the same reason.
     FailingQueries,
 }
 
@@ -123,6 +124,8 @@ impl Sweep {
                 (Injection::Shutdown, InFlight),
                 (Injection::Shutdown, After),
             ],
+            // See `add_handler_faults`.
+            FaultKind::Error => &[],
         };
         let mut sweep = Sweep::default();
         let places = seen.all();
@@ -233,6 +236,7 @@ impl Sweep {
             FaultKind::Outage => &[(Injection::Outage(of_one_worker), lasting)],
             // A worker starts after these faults anyway.
             FaultKind::Crash | FaultKind::Shutdown => &[],
+            FaultKind::Error => &[],
         };
         let possible = ways.iter().filter(|(_, length)| *length > 0);
         let faults = possible.map(|&(injection, length)| AimedFault {
@@ -252,7 +256,11 @@ impl Sweep {
         let injection = match kind {
             FaultKind::Drop => Injection::Drop(Loss::NotArrived),
             FaultKind::Kill => Injection::Kill(Victim::Sender),
-            FaultKind::Delay | FaultKind::Crash | FaultKind::Outage | FaultKind::Shutdown => return,
+            FaultKind::Delay
+            | FaultKind::Crash
+            | FaultKind::Outage
+            | FaultKind::Shutdown
+            | FaultKind::Error => return,
         };
         let earlier = &seen.all()[..seen.first_event().unwrap_or(0)];
         let queries = earlier
@@ -262,6 +270,31 @@ impl Sweep {
         let triggers = queries.map(|place| Trigger::at(*place, Moment::Before));
         let faults = triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, 0)));
         self.faults_of(Part::FailingQueries).extend(faults);
+    }
+
+    /// Plans the fault of `kind` that strikes inside the handler on the `path` of a job, just before its event.
+    /// `is_in_child` says whether a child process of the worker runs the handler.
+    pub(crate) fn add_handler_faults(
+        &mut self,
+        kind: FaultKind,
+        path: &JobPath,
+        longest: i64,
+        is_in_child: bool,
+    ) {
+        let (part, injection) = match kind {
+            FaultKind::Delay if longest > 0 => (Part::Main, Injection::Pause),
+            FaultKind::Crash if is_in_child => (Part::FailingQueries, Injection::HandlerCrash),
+            FaultKind::Error => (Part::Main, Injection::Error),
+            _ => return,
+        };
+        let handlers = path
+            .core
+            .iter()
+            .filter(|(point, _)| *point == CorePoint::Handler);
+        let triggers = handlers.map(|(_, place)| Trigger::at(*place, Moment::Before));
+        let faults =
+            triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, longest)));
+        self.faults_of(part).extend(faults);
     }
 
     fn faults_of(&mut self, part: Part) -> &mut VecDeque<AimedFault> {

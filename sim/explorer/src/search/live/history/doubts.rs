@@ -1,6 +1,6 @@
 //! Keeps track of the workers that may not have recovered from a fault.
 //!
-//! A worker is *in doubt* from an outage, a lost connection or the shutdown of another worker, until it
+//! A worker is *in doubt* from an outage, a lost connection, a failing handler or the shutdown of another worker, until it
 //! finishes a job that was added later, or is restarted. A [solo](crate::search::live::catalog::Catalog::solo) tests a worker
 //! that is still in doubt.
 
@@ -14,7 +14,8 @@ use rowlock_model::sql_text::Statement;
 pub(crate) struct Doubt {
     /// The number of jobs that had been added when a fault last put the worker in doubt.
     jobs: u32,
-    /// Whether the worker has lost a connection. If not, it is in doubt because another worker has shut down.
+    /// Whether the worker has lost a connection. If not, it is in doubt because its handler has failed, or
+    /// because another worker has shut down.
     pub(crate) has_lost_connection: bool,
 }
 

@@ -57,6 +57,11 @@ pub(crate) enum Record {
     },
     /// A delay, an outage or a shutdown is over. The number is its index among the faults of the run.
     FaultEnded(usize),
+    /// The handler of `worker` [fails](Fault::fails_handler) in the next step, instead of reporting `line`.
+    HandlerFailed {
+        worker: usize,
+        line: Arc<str>,
+    },
     /// A fault has ended these connections of a worker, or keeps a starting worker from connecting.
     Disconnected {
         worker: usize,

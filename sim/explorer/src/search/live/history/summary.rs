@@ -86,6 +86,9 @@ pub(crate) struct Summary {
     pub(crate) events: BTreeMap<Arc<str>, u32>,
     /// The events that have reported a job as [handled](EventRole::Handled).
     pub(crate) handled: BTreeSet<Arc<str>>,
+    /// The events of the jobs that are [exempt](Action::ExemptFailedJob), each with the worker that has failed to
+    /// report it.
+    pub(crate) exempt: Vec<(usize, Arc<str>)>,
     /// The longest time by which a worker's timer has fired after it was due.
     pub(crate) lateness: i64,
     /// The longest time by which a rule has [advanced](Action::Advance) the clock.
@@ -127,6 +130,10 @@ pub(crate) struct EpisodeSummary {
     pub(crate) has_planned_crash: bool,
     /// Whether a rule has advanced the clock while workers were running, which pauses them all.
     has_planned_pause: bool,
+    /// The worker whose [handler has failed](Record::HandlerFailed), and the event that it has not reported.
+    failure: Option<(usize, Arc<str>)>,
+    /// Whether a rule has [exempted](Action::ExemptFailedJob) the job of that failure, which may be yet to come.
+    exempts_failure: bool,
     /// The job that has counted as lost, although the episode went on.
     pub(crate) overdue: Option<LostJob>,
     /// The latest [horizon](Record::Horizon).
@@ -281,6 +288,12 @@ impl Summary {
                 last_event: None,
             }),
             Record::FaultEnded(at) => self.faults[*at].until = Some(now),
+            Record::HandlerFailed { worker, line } => {
+                // The error may have ended the loop that takes this worker's jobs.
+                self.doubts.note_fault(*worker, self.jobs);
+                self.episode.failure = Some((*worker, Arc::clone(line)));
+                self.exempt_failed_job();
+            }
             Record::Disconnected {
                 worker,
                 connections,
@@ -345,8 +358,19 @@ impl Summary {
                 self.advance = self.advance.max(*micros);
                 self.episode.has_planned_pause |= !self.withholds_workers();
             }
+            Action::ExemptFailedJob => {
+                self.episode.exempts_failure = true;
+                self.exempt_failed_job();
+            }
             Action::AddJob | Action::Inject(_) | Action::Hold | Action::End => {}
         }
+    }
+
+    fn exempt_failed_job(&mut self) {
+        let is_due = self.episode.exempts_failure;
+        let failure = self.episode.failure.take_if(|_| is_due);
+        self.exempt
+            .extend(failure.filter(|(_, line)| !self.handled.contains(line)));
     }
 
     fn note_fault(&mut self, injected: InjectedFault) {

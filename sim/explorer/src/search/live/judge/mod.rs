@@ -10,6 +10,7 @@
 
 mod control;
 mod evidence;
+mod failure;
 mod horizon;
 mod judgment;
 mod places;
@@ -24,6 +25,7 @@ use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::verdict::Bounds;
 
 pub(crate) use self::control::ControlResult;
+pub(crate) use self::failure::Aftermath;
 pub(crate) use self::judgment::{Control, Finding, Judgment, Stall, Unknown};
 pub(crate) use self::places::Places;
 pub(crate) use self::tally::Tally;

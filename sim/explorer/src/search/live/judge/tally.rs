@@ -240,7 +240,8 @@ impl Tally {
     fn count_fault(&mut self, injected: &InjectedFault) {
         let counts = &mut self.counts;
         let count = match injected.fault.injection {
-            Injection::Crash => &mut counts.crashes,
+            Injection::Crash | Injection::HandlerCrash => &mut counts.crashes,
+            Injection::Error => &mut counts.errors,
             Injection::Pause => &mut counts.pauses,
             // To its worker, a slow statement looks like a slow reply.
             Injection::SlowReply | Injection::SlowStatement => &mut counts.slow_replies,

@@ -37,6 +37,9 @@ pub(crate) trait Runner {
     /// Returns whether no process is [alive](Self::is_alive).
     fn have_all_exited(&self) -> bool;
 
+    /// Returns whether a worker has reported an event from a child process, which can then die alone.
+    fn has_child_event(&self) -> bool;
+
     /// Returns the steps of the current run.
     fn steps(&self) -> &[Choice];
 

@@ -5,6 +5,7 @@
 //! * `sequence` lists the episodes of a series. `solos` and `backlogs` add those that depend on earlier results.
 //! * `delay` measures how long a delay must be to repeat a job.
 //! * `excuses` repeats a run without its faults, and `horizons` looks for a late repetition with exact timers.
+//! * `failures` finds out what becomes of a job whose handler fails.
 //! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
 //! * `examples` keeps a passing run for each row of the table.
 //! * `profile` passes the places from the first series to the later ones.
@@ -13,6 +14,7 @@ mod backlogs;
 mod delay;
 mod examples;
 mod excuses;
+mod failures;
 mod horizons;
 mod profile;
 mod runs;

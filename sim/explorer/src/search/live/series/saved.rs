@@ -67,6 +67,7 @@ impl SavedEpisodes {
             budget_left: 0,
             grace_steps: 0,
             horizon_steps: 0,
+            names_faults: false,
         }
     }
 }
@@ -110,6 +111,9 @@ impl<R: Runner> SeriesRun<'_, R> {
             if faulty.runs_once && !have_exited {
                 return inconclusive("it is for programs that exit, and these do not");
             }
+        }
+        if self.accounts_for_failure(saved)? {
+            return Ok(());
         }
         self.judge.tally.counts.episodes = saved.found_in;
         let judgment = self.rerun_saved(saved)?;

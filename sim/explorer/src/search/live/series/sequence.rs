@@ -217,6 +217,8 @@ impl<R: Runner> SeriesRun<'_, R> {
                 sweep.add_late_starts(kind, place, bounds);
             }
             sweep.add_failing_queries(kind, places);
+            let is_in_child = self.runner.has_child_event();
+            sweep.add_handler_faults(kind, &habits.path, max_length(kind, bounds), is_in_child);
             sweep.follow(&habits.path);
         }
         sweep
@@ -236,7 +238,8 @@ impl<R: Runner> SeriesRun<'_, R> {
             || sweep.upcoming().is_some_and(|it| sweep.is_core(&it))
         {
             self.sweep(sweep, kind, ends)?;
-            if !self.has_producer() {
+            // The episode of a failing handler has its own wait of a day.
+            if !self.has_producer() || kind == FaultKind::Error {
                 return Ok(());
             }
             let before = work::spent();
@@ -320,7 +323,11 @@ impl<R: Runner> SeriesRun<'_, R> {
             plan.cost_max = self.series.episode_steps;
             let has_late_start = plan.has_late_start();
             let start = work::spent();
-            let mut result = self.play(plan);
+            let mut result = if aimed.fault.fails_handler() {
+                self.play_failures(aimed)
+            } else {
+                self.play(plan)
+            };
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.strike);
             }

@@ -100,7 +100,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         }
     }
 
-    fn note_untested(&mut self, kind: Option<FaultKind>, worker: usize, reason: &str) {
+    pub(super) fn note_untested(&mut self, kind: Option<FaultKind>, worker: usize, reason: &str) {
         let name = self.judge.roster().name(worker);
         let text = format!("it is unknown whether {name} takes jobs again, because {reason}");
         let row = self.judge.tally.faults.row(kind);

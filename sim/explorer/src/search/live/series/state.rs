@@ -44,6 +44,9 @@ pub struct Series {
     /// Like `grace_steps`, for an episode whose job is still unfinished after a simulated day. The workers then run
     /// for ten minutes with exact timers, which decides whether the job is lost.
     pub horizon_steps: u64,
+    /// Whether the user has named the kinds of faults, instead of leaving them at their default. The user then
+    /// vouches for a handler that passes its errors on to the queue.
+    pub names_faults: bool,
 }
 
 /// The episodes of a [`Series`].

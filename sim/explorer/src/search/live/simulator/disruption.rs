@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use rowlock_model::client_action::{ClientAction, Disruption};
+use rowlock_model::client_action::{ClientAction, Disruption, Release};
 use rowlock_model::schedule::{Choice, ProcessId, RequestId, SessionId};
 use rowlock_model::{Dialect, Value, work};
 
@@ -52,7 +52,10 @@ impl Episode<'_> {
         self.take_steps(worker, |action| {
             matches!(
                 action,
-                Action::Connect | Action::Local(ClientAction::Report(_))
+                Action::Connect
+                    | Action::Local(
+                        ClientAction::Report(_) | ClientAction::Release(Release::Proceed, _)
+                    )
             )
         })?;
         Ok(self.awaits_input(worker))

@@ -77,6 +77,7 @@ impl Episode<'_> {
         // The yielding step that repeats a job, and the number of commits when it began to wait.
         let mut repetition = None;
         while self.steps() - first - self.run.pace.exact_steps() < steps_max {
+            self.prepare_stops();
             if let Some((choice, commits)) = repetition
                 && (self.summary().commits.len() > commits || work::is_exhausted())
                 && self.enabled().contains(&choice)

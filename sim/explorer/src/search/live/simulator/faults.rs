@@ -1,6 +1,8 @@
 //! Injects a fault, and ends a delay.
 
-use rowlock_model::client_action::ClientAction;
+use std::sync::Arc;
+
+use rowlock_model::client_action::{ClientAction, Release};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
 use super::state::{Delay, Episode, Stop, Target};
@@ -16,6 +18,11 @@ impl Episode<'_> {
         match fault.injection {
             Injection::Crash | Injection::Shutdown => self.global.config.actors[worker].may_crash,
             Injection::Pause | Injection::Outage(_) => true,
+            Injection::Error => self.release_step(target, Release::Fail).is_some(),
+            Injection::HandlerCrash => {
+                self.global.config.actors[worker].may_crash
+                    && self.release_step(target, Release::Kill).is_some()
+            }
             Injection::SlowReply => self.hold_step(worker).is_some(),
             Injection::SlowStatement | Injection::Drop(_) => target
                 .connection
@@ -95,6 +102,8 @@ impl Episode<'_> {
                 self.begin_outage(index, worker, trigger, form, fault.length)
             }
             Injection::Shutdown => self.begin_shutdown(index, worker),
+            Injection::Error => self.fail_handler(target, Release::Fail),
+            Injection::HandlerCrash => self.fail_handler(target, Release::Kill),
             Injection::Pause | Injection::SlowReply | Injection::SlowStatement => {
                 self.delay = Some(Delay {
                     index,
@@ -123,6 +132,51 @@ impl Episode<'_> {
             connections: vec![session.0.into()],
         });
         self.apply(Choice::Kill(session))
+    }
+
+    /// Lets those programs stop before their events at which a rule of the agenda is aimed, and no others.
+    pub(super) fn prepare_stops(&self) {
+        for (at, trie) in self.global.tries.iter().enumerate() {
+            let mut rules = self.agenda.rules().iter();
+            if let Some(program) = &trie.live {
+                program.stop_at_events(rules.any(|rule| rule.stopped_program() == Some(at)));
+            }
+        }
+    }
+
+    /// Returns the step that releases `target` in this way and the text of its event, if `target` has stopped
+    /// before an event and can be released so.
+    fn release_step(&self, target: Target, release: Release) -> Option<(Choice, Arc<str>)> {
+        let Action::Local(ClientAction::Release(_, line)) =
+            self.global.action_of(target.choice?)?
+        else {
+            return None;
+        };
+        let wanted = ClientAction::Release(release, Arc::clone(line));
+        let step = self
+            .global
+            .local_step(target.worker, |action| *action == wanted)?;
+        Some((step, Arc::clone(line)))
+    }
+
+    fn fail_handler(&mut self, target: Target, release: Release) -> Result<(), Stop> {
+        let step = self.release_step(target, release);
+        let (step, line) = step.expect("a valid plan fails a handler only where that is possible");
+        let worker = target.worker;
+        self.record(Record::HandlerFailed { worker, line });
+        // A worker that retries the job at once need not stop again.
+        self.prepare_stops();
+        self.apply_exemptions();
+        self.apply(step)
+    }
+
+    /// Tells the end conditions about the jobs that have become exempt.
+    pub(super) fn apply_exemptions(&mut self) {
+        let known = self.global.config.exempt_events.len();
+        for (worker, line) in &self.judge.summary().exempt[known..] {
+            self.global.config.exempt_events.push(Arc::clone(line));
+            self.global.exempt_job(*worker, Arc::clone(line));
+        }
     }
 
     /// Holds back the reply to the next statement of a worker, if that is possible.

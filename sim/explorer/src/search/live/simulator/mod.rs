@@ -166,6 +166,7 @@ impl Runner for Simulator<'_> {
         global.config.recording = true;
         // The monitor of the contract only reports a repetition, and the judge decides about it.
         global.config.excused_jobs = u32::MAX;
+        global.config.exempt_events.clear();
         self.run = Run::new(global, self.producer);
         let mut started = checks.check_state(global);
         if number > 0 {
@@ -199,6 +200,10 @@ impl Runner for Simulator<'_> {
 
     fn have_all_exited(&self) -> bool {
         !(0..self.exploration.global.state.processes.len()).any(|process| self.is_alive(process))
+    }
+
+    fn has_child_event(&self) -> bool {
+        self.programs().any(LiveProgram::has_child_event)
     }
 
     fn steps(&self) -> &[Choice] {

@@ -212,6 +212,7 @@ impl Episode<'_> {
             }
             Action::Advance(micros @ 1..) => self.apply(Choice::Advance(micros))?,
             Action::Advance(_) => {}
+            Action::ExemptFailedJob => self.apply_exemptions(),
             Action::End => return Err(Stop::End(Ending::Planned)),
         }
         Ok(true)

@@ -3,6 +3,7 @@
 use std::hash::BuildHasher;
 
 use rowlock_model::Outcome;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::{self, Verb};
 use rustc_hash::FxBuildHasher;
@@ -32,7 +33,11 @@ pub(super) fn site(global: &GlobalState, choice: Choice) -> Option<u64> {
         // Only the first and the last word are used, because the words between them usually
         // identify the job.
         Action::Local(action) => {
-            let mut words = action.effect_text()?.split_whitespace();
+            let text = match action {
+                ClientAction::Release(_, line) => line,
+                action => action.effect_text()?,
+            };
+            let mut words = text.split_whitespace();
             let ends = [words.next(), words.next_back()];
             Some(digest_of_names(program, ends.into_iter().flatten()))
         }

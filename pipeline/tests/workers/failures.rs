@@ -1,0 +1,322 @@
+//! Faults that strike inside a handler: an error, the death of its process, and a pause.
+
+use std::time::Duration;
+
+use rowlock_model::fault::FaultKind::{Crash, Delay, Error};
+use rowlock_program::Exit;
+use rowlock_scripted::Process;
+use rowlock_scripted::postgres::Connection;
+
+use crate::check::{Check, Outcome};
+use crate::poller::{
+    DELETE, ENQUEUE_AND_NOTIFY, Poller, SCHEMA, claim, ids, lease, queue, queue_with, run, sleep,
+};
+
+/// Marks a job as failed, so that no claim finds it again.
+const BURY: &str = "UPDATE job SET due = 'infinity', owner = 'failed' WHERE id = $1";
+
+/// The reaction of a [`Worker`] to a handler that has failed.
+#[derive(Clone, Copy)]
+enum OnError {
+    /// It sends this statement, with the ID of the job as `$1`.
+    Send(&'static str),
+    /// It continues with its next job.
+    Continue,
+    /// It continues with its next claim, and forgets the rest of its batch.
+    DropBatch,
+    /// It sends this statement. The process lives on afterward, but takes no job.
+    EndLoop(&'static str),
+    Exit,
+}
+
+#[derive(Clone)]
+struct Worker {
+    claim: String,
+    acknowledgment: Option<&'static str>,
+    on_error: OnError,
+    /// Whether a child process runs the handler.
+    forks: bool,
+}
+
+impl Worker {
+    /// Returns a worker that leases one job at a time, and deletes it after its handler.
+    fn new(on_error: OnError) -> Worker {
+        Worker {
+            claim: lease("30 seconds", 1),
+            acknowledgment: Some(DELETE),
+            on_error,
+            forks: false,
+        }
+    }
+
+    /// Returns a worker that deletes up to `count` jobs in its claim.
+    fn at_most_once(count: u32, on_error: OnError) -> Worker {
+        Worker {
+            claim: format!(
+                "DELETE FROM job WHERE id IN (SELECT id FROM job ORDER BY id LIMIT {count} \
+                 FOR UPDATE SKIP LOCKED) RETURNING id"
+            ),
+            acknowledgment: None,
+            ..Worker::new(on_error)
+        }
+    }
+
+    fn forking(on_error: OnError) -> Worker {
+        Worker {
+            forks: true,
+            ..Worker::new(on_error)
+        }
+    }
+
+    fn check(self) -> Check {
+        self.add_to(queue())
+    }
+
+    fn add_to(self, check: Check) -> Check {
+        check.workers(move |process| self.clone().main(process))
+    }
+
+    async fn main(self, process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            let jobs = ids(db, &self.claim, &[]).await?;
+            for job in &jobs {
+                let line = format!("job {job} handled");
+                let has_succeeded = if self.forks {
+                    process.report_in_child(line).await == Exit::Success
+                } else {
+                    process.try_report(line).await.is_ok()
+                };
+                let statement = match self.on_error {
+                    _ if has_succeeded => self.acknowledgment,
+                    OnError::Send(sql) => Some(sql),
+                    OnError::Continue => None,
+                    OnError::DropBatch => break,
+                    OnError::EndLoop(sql) => {
+                        db.execute(sql, &[job]).await?;
+                        return std::future::pending().await;
+                    }
+                    OnError::Exit => return Err(rowlock_scripted::postgres::Error::Io),
+                };
+                if let Some(sql) = statement {
+                    db.execute(sql, &[job]).await?;
+                }
+            }
+            if jobs.is_empty() {
+                sleep(&process, 5.0).await;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_job_is_retried_when_its_lease_expires() {
+    let report = Worker::new(OnError::Continue).check().sweep(Error).run();
+    report
+        .assert_passes("none: once; error: retried")
+        .assert_omits("a worker exited");
+}
+
+#[test]
+fn a_worker_that_exits_is_restarted() {
+    let report = Worker::new(OnError::Exit).check().sweep(Error).run();
+    report
+        .assert_passes("none: once; error: retried")
+        .assert_says("a worker exited, so your deployment must restart it");
+}
+
+#[test]
+fn a_failed_state_accounts_for_the_job() {
+    let report = Worker::new(OnError::Send(BURY))
+        .check()
+        .faults("error")
+        .budget(8_000)
+        .run();
+    report
+        .assert_passes("none: once; error: recorded, not retried")
+        .assert_says("a job that fails is not retried")
+        .assert_says_if_verbose("no handler timed out");
+}
+
+/// The job is deleted as after a success, and only the row in another table makes the difference.
+#[test]
+fn a_dead_letter_accounts_for_the_job() {
+    let worker = Worker::new(OnError::Send(
+        "WITH gone AS (DELETE FROM job WHERE id = $1 RETURNING id) INSERT INTO dead SELECT id FROM gone",
+    ));
+    let report = worker
+        .add_to(queue_with("CREATE TABLE dead (id int)"))
+        .sweep(Error)
+        .run();
+    report.assert_passes("none: once; error: recorded, not retried");
+}
+
+/// The query cannot tell a recorded failure from a lost job.
+#[test]
+fn a_recorded_failure_does_not_violate_another_end_condition() {
+    let condition = toml::toml! {
+        name = "no job is left"
+        sql = "SELECT id FROM job"
+    };
+    let check = Worker::new(OnError::Send(BURY))
+        .check()
+        .with("at_end", vec![condition]);
+    check
+        .sweep(Error)
+        .run()
+        .assert_passes("none: once; error: recorded, not retried");
+}
+
+#[test]
+fn a_job_that_is_acknowledged_in_advance_is_not_retried() {
+    let report = Worker::at_most_once(2, OnError::Continue)
+        .check()
+        .sweep(Error)
+        .run();
+    report.assert_passes("none: once; error: not retried");
+}
+
+#[test]
+fn the_rest_of_a_batch_is_not_exempt() {
+    let report = Worker::at_most_once(2, OnError::DropBatch)
+        .check()
+        .sweep(Error)
+        .run();
+    report
+        .assert_fails("none: once; error: NEVER")
+        .assert_says("`job 2 handled` was never reported")
+        .assert_says("its handler fails");
+}
+
+#[test]
+fn the_usual_acknowledgment_loses_the_job() {
+    let report = Worker::new(OnError::Send(DELETE))
+        .check()
+        .sweep(Error)
+        .run();
+    report
+        .assert_fails("none: once; error: NEVER")
+        .assert_says("a job was acknowledged as usual although its handler had failed")
+        .assert_says("return os.WriteFile");
+}
+
+#[test]
+fn a_job_that_stays_claimed_is_lost() {
+    let worker = Worker {
+        claim: claim("owner = 'me'", "owner IS NULL", 1),
+        ..Worker::new(OnError::Continue)
+    };
+    worker
+        .check()
+        .sweep(Error)
+        .run()
+        .assert_fails("none: once; error: NEVER");
+}
+
+#[test]
+fn a_peer_does_not_hide_a_loop_that_has_ended() {
+    for sql in [BURY, "UPDATE job SET due = now() WHERE id = $1"] {
+        let report = Worker::new(OnError::EndLoop(sql))
+            .check()
+            .sweep(Error)
+            .run();
+        report.assert_says("takes no job after a failing handler");
+        report.assert_fails("none: once; error: violated: every worker keeps taking jobs");
+    }
+}
+
+#[test]
+fn an_ordered_queue_may_stop_behind_a_failure() {
+    let first = "due <= now() AND id = (SELECT min(id) FROM job)";
+    let worker = Worker {
+        claim: claim("due = now() + interval '30 seconds'", first, 1),
+        ..Worker::new(OnError::Send(BURY))
+    };
+    let report = worker.check().faults("delay,error").run();
+    report
+        .assert_inconclusive("the result is unknown for `error`")
+        .assert_says("later jobs wait behind the failed one");
+}
+
+/// The failure is recorded, but the record asks for a retry, which happens only if another job wakes a worker.
+#[test]
+fn a_retry_without_a_timer_loses_the_job() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        run(db, "LISTEN jobs").await?;
+        loop {
+            let jobs = ids(
+                db,
+                &claim("owner = 'me'", "owner IS NULL AND due <= now()", 1),
+                &[],
+            )
+            .await?;
+            for job in &jobs {
+                let sql = match process.try_report(format!("job {job} handled")).await {
+                    Ok(()) => DELETE,
+                    Err(_) => {
+                        "UPDATE job SET owner = NULL, due = now() + interval '1 minute' WHERE id = $1"
+                    }
+                };
+                db.execute(sql, &[job]).await?;
+            }
+            if jobs.is_empty() && !db.take_notification() {
+                process.wait_until(|| db.is_readable()).await;
+            }
+        }
+    }
+    let check = Check::new(SCHEMA, ENQUEUE_AND_NOTIFY).workers(main);
+    check
+        .sweep(Error)
+        .run()
+        .assert_fails("none: once; error: NEVER");
+}
+
+#[test]
+fn an_event_that_cannot_fail_leaves_only_a_named_error_unknown() {
+    let check = || Poller::new(lease("30 seconds", 1)).check();
+    check()
+        .run()
+        .assert_passes("none: once; delay, crash, drop, kill, outage, shutdown: twice")
+        .assert_says("no violation: no job is lost")
+        .assert_says("error not checked note: Rowlock cannot make this event fail");
+    let named = check().faults("error").budget(4_000).run();
+    named.assert_inconclusive("the result is unknown for `error`");
+}
+
+#[test]
+fn the_death_of_only_the_handler_is_judged_like_an_error() {
+    let report = |on_error| Worker::forking(on_error).check().sweep(Crash).run();
+    report(OnError::Send(DELETE))
+        .assert_fails("none: once; crash: NEVER")
+        .assert_says("the child process that runs its handler is killed");
+    report(OnError::Send(BURY))
+        .assert_passes("none: once; crash: twice")
+        .assert_says("if only the process of its handler dies, a job is recorded, not retried");
+    report(OnError::Continue)
+        .assert_passes("none: once; crash: twice")
+        .assert_omits("not retried");
+}
+
+/// The row lock keeps other workers away, so only the worker's own measurement can repeat the job.
+#[test]
+fn a_pause_falls_inside_the_handler() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "BEGIN").await?;
+            let jobs = ids(db, &Worker::at_most_once(1, OnError::Exit).claim, &[]).await?;
+            let start = process.monotonic_clock();
+            for job in &jobs {
+                process.try_report(format!("job {job} handled")).await?;
+            }
+            let is_slow = process.monotonic_clock() - start > Duration::from_secs(5);
+            run(db, if is_slow { "ROLLBACK" } else { "COMMIT" }).await?;
+            if jobs.is_empty() {
+                sleep(&process, 5.0).await;
+            }
+        }
+    }
+    let report = queue().workers(main).sweep(Delay).run();
+    report.assert_passes("none: once; delay: twice");
+}
