@@ -268,13 +268,12 @@ mod designs {
             .assert_passes(WITH_LEASES);
     }
 
-    /// The default budget ends before a shutdown has struck at all writes of the leader.
     #[test]
     fn cron() {
         CRON.check()
             .run()
             .assert_is_short()
-            .assert_passes(&WITH_LEASES.replace("shutdown: once", "shutdown: once so far"));
+            .assert_passes(WITH_LEASES);
     }
 
     #[test]
