@@ -6,7 +6,9 @@ use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
-use crate::poller::{DELETE, Idle, Poller, claim, ids, lease, queue, report_handled, run, sleep};
+use crate::poller::{
+    DELETE, Idle, Poller, claim, finish, ids, lease, queue, report_handled, run, sleep,
+};
 
 const ASSUMPTION: &str = "Rowlock assumes that no recovery needs more polls";
 
@@ -133,4 +135,43 @@ fn a_repetition_that_no_fault_explains_is_tried_without_faults() {
     };
     let check = worker.check().sweep(Crash).budget(8_000);
     check.run().assert_fails("none: TWICE; crash: twice");
+}
+
+/// Some drivers wake up ten times a second while they wait. Ten minutes of that take 12,000 steps.
+#[test]
+fn timers_without_an_effect_take_only_a_part_of_the_horizon() {
+    let check = queue().workers(|process| {
+        let ticker = process.clone();
+        process.spawn(async move {
+            loop {
+                sleep(&ticker, 0.1).await;
+            }
+        });
+        abandoning(5.0).main(process)
+    });
+    let report = check.sweep(Crash).budget(1).run();
+    report
+        .assert_fails("none: once; crash: NEVER")
+        .assert_steps_at_most(11_000);
+}
+
+/// The worker sleeps ten times between two polls, and releases all jobs after every 500 polls.
+#[test]
+fn a_worker_that_counts_its_silent_sleeps_gets_all_its_polls() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for _ in 0..500 {
+                for job in ids(db, &lease("100 years", 1), &[]).await? {
+                    finish(&process, db, job).await?;
+                }
+                for _ in 0..10 {
+                    sleep(&process, 0.1).await;
+                }
+            }
+            run(db, "UPDATE job SET due = now()").await?;
+        }
+    }
+    let report = queue().process("worker", 1, main).sweep(Crash).run();
+    report.assert_passes("none: once; crash: twice");
 }

@@ -154,7 +154,12 @@ fn add_suspected_loss(
     };
     profile.note_missing_horizon(summary.episode.horizon.unwrap_or_default());
     let finding = run.judge.finding_of_loss(lost, end.micros);
-    let failure = run.failure(finding);
+    // The budget may have ended in the middle of a round, where a worker seems to have no timer.
+    let mut entries = run.judge.history().entries().iter();
+    let last_wait = entries.rfind(|entry| matches!(entry.record, Record::Waited { .. }));
+    let later_steps = last_wait.map_or(0, |entry| entry.steps.saturating_sub(finding.end.steps));
+    let mut failure = run.failure(finding);
+    failure.later_steps.truncate(later_steps);
     let violation = replay_with_story(run, &failure)?;
     let fault = failure.finding.fault;
     let text = format!(

@@ -499,9 +499,8 @@ impl Pace {
         let exact_from = episode.exact_from.take();
         episode.exact_steps += exact_from.map_or(0, |steps| situation.steps - steps);
         if let Some(OngoingHorizon { so_far, from, .. }) = &mut episode.horizon {
-            so_far.polls += polls as u64;
-            so_far.steps = (situation.steps - from.0) as u64;
-            so_far.cost = situation.spent - from.1;
+            let steps = (situation.steps - from.0) as u64;
+            so_far.add_round(polls as u64, steps, situation.spent - from.1);
         }
         polls == 0
     }
@@ -520,10 +519,9 @@ impl Pace {
             && self.awaits_handler(summary)
             && summary.ongoing(FaultKind::Delay).is_none();
         match timers.punctuality {
-            _ if self.episode.horizon.is_some() => Some(LEAST_LATENESS),
-            Punctuality::Late => None,
-            Punctuality::Exact => protects_job.then_some(0),
-            Punctuality::Usual | Punctuality::Punctual => protects_job.then_some(timers.tolerance),
+            Punctuality::Exact if protects_job => Some(0),
+            Punctuality::Usual | Punctuality::Punctual if protects_job => Some(timers.tolerance),
+            _ => self.horizon().map(Horizon::silent_gap),
         }
     }
 
