@@ -36,6 +36,11 @@ pub enum ClientAction {
     /// Rowlock begins to enqueue the job with this number. This occurs only in the [live
     /// mode](crate::live), which checks workers that never exit.
     Enqueue(u32),
+    /// Rowlock decides to add the job with this number in a transaction that stays open while the next
+    /// job is added. This occurs only in the [live mode](crate::live).
+    HoldCommit(u32),
+    /// Rowlock lets the transaction commit that [`HoldCommit`](Self::HoldCommit) has kept open.
+    ReleaseCommit(u32),
     /// Rowlock delays the database's next reply to an external program, to simulate a slow network.
     /// This occurs only in the [live mode](crate::live).
     HoldReply,
@@ -182,6 +187,8 @@ impl fmt::Display for ClientAction {
             ClientAction::Receive(request) => write!(f, "(receive {request})"),
             ClientAction::Call(request) => write!(f, "(call {request})"),
             ClientAction::Enqueue(job) => write!(f, "(add job {job})"),
+            ClientAction::HoldCommit(job) => write!(f, "(job {job} will commit late)"),
+            ClientAction::ReleaseCommit(job) => write!(f, "(job {job} may commit now)"),
             ClientAction::UseFile(description) => write!(f, "({description})"),
             ClientAction::Disrupt(disruption) => write!(f, "({})", disruption.description()),
             ClientAction::Release(Release::Proceed, line) => write!(f, "(begin to report {line})"),

@@ -305,6 +305,9 @@ pub enum RowNote {
     /// The handler reports its event in a way that Rowlock cannot make fail, so the row is
     /// [inapplicable](FaultRow::is_inapplicable).
     InfallibleHandler,
+    /// The violation needs two faults, of which the second strikes during the recovery from the first. The
+    /// row is that of the second fault.
+    TwoFaults,
     /// The fault has not struck at the claim, the handler or the acknowledgment of a job, although it is
     /// possible there. These are the *core points*, at which a fault most often loses or repeats a job.
     MissingCorePoints,

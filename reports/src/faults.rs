@@ -32,14 +32,19 @@ fn result(table: &FaultTable, row: &FaultRow) -> String {
         Some(outcome) => return outcome.to_string(),
         None => {}
     }
+    let condition = if row.notes.contains_key(&RowNote::TwoFaults) {
+        " after two faults"
+    } else {
+        ""
+    };
     match (&row.violated, &row.repetition) {
         (Some(property), _) if has_contract && property.is_stated_as(NO_JOB_IS_LOST) => {
-            "NEVER".to_owned()
+            format!("NEVER{condition}")
         }
         (Some(property), _) if has_contract && property.is_stated_as(ONLY_A_FAULT_REPEATS) => {
-            "TWICE".to_owned()
+            format!("TWICE{condition}")
         }
-        (Some(property), _) => format!("violated: {property}"),
+        (Some(property), _) => format!("violated{condition}: {property}"),
         (None, _) if row.is_unknown() => "unknown".to_owned(),
         (None, _) if !row.is_checked() => String::new(),
         (None, Some(repetition)) => match repetition.pause_ms {

@@ -101,7 +101,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TABLE[.COLUMN]")]
     ignore: Vec<String>,
     /// Number of concurrent instances of the program, or of copies of each --request [default: 2,
-    /// or 1 for several requests]
+    /// or 1 for several requests; if jobs are enqueued, some runs have 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     count: Option<u8>,
     /// Put a simulated connection pooler, like PgBouncer in transaction mode, between the program
@@ -256,6 +256,7 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         count: args
             .count
             .unwrap_or(if args.request.len() > 1 { 1 } else { 2 }),
+        has_default_count: args.count.is_none(),
         may_fail: args.may_fail,
         supervision,
         services: Services {

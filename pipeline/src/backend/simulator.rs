@@ -309,6 +309,7 @@ impl Backend for Simulator<'_> {
             return Ok(None);
         }
         let case = self.context.checked_case();
+        let case = case.with_workers_of(&violation.schedule);
         let mut activity = format!("confirming a violation on {}", case.database);
         let seconds = clock_advance(&violation.schedule).as_secs();
         if seconds > 0 {

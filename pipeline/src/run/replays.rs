@@ -272,7 +272,8 @@ impl Checker<'_> {
         conditions: Conditions,
     ) -> ScheduleFile {
         let case = selected.case;
-        let mut file = schedule_file(selected.scenario, case, violation);
+        let with_workers = case.with_workers_of(&violation.schedule);
+        let mut file = schedule_file(selected.scenario, &with_workers, violation);
         // The title of a check in Node.js is its command line, which a regression file must not have.
         if let Some(test) = &self.config.test {
             file.title = test.stem.as_str().into();

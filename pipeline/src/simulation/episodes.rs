@@ -1,16 +1,18 @@
 //! Divides the budget of a check among its *series* of [episodes](super::live).
 //!
 //! The *sweep* injects each kind of fault at every write and event, in series of its own. The later
-//! series take turns with the kinds, and inject their faults at random.
+//! series take turns with the kinds and the number of workers, and a generator chooses their other parameters.
 //!
 //! The table of a job queue is filled breadth first, because a large worker has more points than any budget
 //! reaches. Each kind of fault first strikes at the *core points*, which are the claim, the handler and the
-//! acknowledgment of a job. The series without a fault comes next, and the other points share what is left.
+//! acknowledgment of a job. The series without a fault comes next, then the first generated runs and the crashes
+//! during a recovery. The other points share the remaining steps.
 //!
 //! The sweep runs in *passes*, each with one series for each unfinished kind. The shares of a pass are fixed when
 //! it begins, so its series do not depend on each other, and a [second thread](super::second_thread) can run some.
 
 use std::cell::OnceCell;
+use std::ops::Range;
 
 use rowlock_engine::interrupt;
 use rowlock_explorer::{Extent, OnProgress, Remainder, Series, WorkerProfile};
@@ -30,25 +32,67 @@ use crate::{Note, Setting};
 /// start of the workers, and the long wait at the end.
 const OVERHEAD_EPISODES: u64 = 2;
 
-/// Returns the kind of fault and the extent of the series with this number, counted from 1. A series that
-/// continues a sweep has the number of that sweep.
-fn purpose(kinds: &[FaultKind], number: u32) -> (Option<FaultKind>, Extent) {
-    let number = number as usize;
-    let turn = number
-        .checked_sub(2)
-        .and_then(|turn| turn.checked_rem(kinds.len()));
-    let extent = if number <= kinds.len() + 1 {
-        Extent::AllPoints
-    } else {
-        Extent::Random
+/// The role that a series has because of its number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Purpose {
+    fault: Option<FaultKind>,
+    extent: Extent,
+    /// Whether the series has an extra worker, if the user has not chosen the number of workers.
+    wants_extra_worker: bool,
+}
+
+/// Returns those of `kinds` that generated runs inject. Only the sweep can judge a handler that has failed.
+fn generated_kinds(kinds: &[FaultKind]) -> Vec<FaultKind> {
+    let kinds = kinds.iter().copied();
+    kinds.filter(|kind| *kind != FaultKind::Error).collect()
+}
+
+/// Returns the numbers of the series in the first round of generated runs.
+fn first_round(kinds: &[FaultKind]) -> Range<u32> {
+    let first = kinds.len() as u32 + 2;
+    first..first + generated_kinds(kinds).len() as u32 + 1
+}
+
+/// Returns the purpose of the series with this number, counted from 1. A series that continues a sweep has the
+/// number of that sweep.
+///
+/// After the sweeps come *rounds* of generated series, one for each kind of fault and then one without a fault. In
+/// the first round only the last has an extra worker. From then on, each has one in every other round.
+fn purpose(kinds: &[FaultKind], number: u32) -> Purpose {
+    let Some(at) = number.checked_sub(first_round(kinds).start) else {
+        return Purpose {
+            fault: number.checked_sub(2).map(|turn| kinds[turn as usize]),
+            extent: Extent::AllPoints,
+            wants_extra_worker: false,
+        };
     };
-    (turn.map(|turn| kinds[turn]), extent)
+    let kinds = generated_kinds(kinds);
+    let round = at as usize / (kinds.len() + 1);
+    let turn = at as usize % (kinds.len() + 1);
+    Purpose {
+        fault: kinds.get(turn).copied(),
+        extent: Extent::Random,
+        wants_extra_worker: match round {
+            0 => turn == kinds.len(),
+            _ => (round + kinds.len() - turn).is_multiple_of(2),
+        },
+    }
 }
 
 /// Returns whether a series has episodes that a row of the table cannot do without.
 fn is_essential(series: Series) -> bool {
-    series.extent != Extent::Random
-        && (series.fault.is_none() || series.extent == Extent::CorePoints)
+    match series.extent {
+        Extent::Profile | Extent::CorePoints | Extent::RecoveryPoints => true,
+        Extent::AllPoints => series.fault.is_none(),
+        Extent::FirstRuns | Extent::Random => false,
+    }
+}
+
+/// Returns whether the first generated runs with this kind of `fault` find bugs that no sweep can. Those without a
+/// fault have the extra worker, those with a delay have the overlapping commits, and only a full batch outlasts the
+/// time that a shutdown allows.
+fn is_indispensable(fault: Option<FaultKind>) -> bool {
+    matches!(fault, None | Some(FaultKind::Delay | FaultKind::Shutdown))
 }
 
 /// Returns whether a sweep of which `remainder` is left should get another series, with this `extent` and a
@@ -141,10 +185,15 @@ impl<'a> Episodes<'a> {
     /// Returns the series with this number and extent, which may begin episodes for `steps` steps.
     fn series(&self, number: u32, extent: Extent, steps: u64, meter: &Meter) -> Series {
         let has_table = live::has_core_points(self.case);
+        let purpose = purpose(&self.case.bounds.faults(), number);
+        let live = &self.case.live;
         let mut series = Series {
             seed: self.options.seed(self.case),
             number,
-            fault: purpose(&self.case.bounds.faults(), number).0,
+            fault: purpose.fault,
+            has_extra_worker: purpose.wants_extra_worker
+                && live.has_default_count
+                && live.enqueue.is_some(),
             extent,
             steps: steps.max(1),
             core_steps: 0,
@@ -167,7 +216,7 @@ impl<'a> Episodes<'a> {
     fn limits(&self, series: Series, meter: &Meter) -> TaskLimits {
         let Series { fault, extent, .. } = series;
         let is_last =
-            extent != Extent::Random && fault.as_ref() == self.case.bounds.faults().last();
+            extent == Extent::AllPoints && fault.as_ref() == self.case.bounds.faults().last();
         TaskLimits {
             all: if is_essential(series) {
                 (meter.core_limit() + meter.overdraft()).saturating_sub(meter.used())
@@ -177,7 +226,7 @@ impl<'a> Episodes<'a> {
             // Only the first violation is shown, unless a later one needs no fault.
             shrinking: if (self.are_decisive() && fault.is_some()) || self.options.trial.is_some() {
                 0
-            } else if is_last && extent != Extent::CorePoints {
+            } else if is_last {
                 // No other series is waiting for the steps.
                 Budget::DEFAULT_STEPS
             } else {
@@ -276,12 +325,12 @@ impl<'a> Episodes<'a> {
             self.run(profile, &meter, on_progress);
             self.finished.clear();
         }
-        let (_, extent) = purpose(&self.case.bounds.faults(), number);
+        let extent = purpose(&self.case.bounds.faults(), number).extent;
         let series = self.series(number, extent, steps, &meter);
         self.run(series, &meter, on_progress);
     }
 
-    /// Runs the series without a fault, and the sweep of each kind of fault.
+    /// Runs the series without a fault, the first generated runs, and the sweep of each kind of fault.
     pub(super) fn sweep(&mut self, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         if !live::has_property(self.case, &self.options) {
             // Only an unhandled error can be found, and the verdict is `vacuous` otherwise.
@@ -303,8 +352,61 @@ impl<'a> Episodes<'a> {
         if !self.is_violated(None) && !interrupt::is_pending() {
             self.run(faultless, meter, on_progress);
         }
+        // Large workers leave few steps here, but the overdraft pays for a tenth of the budget.
+        let least = meter.total() / 10;
+        let steps = (meter.left() / 3 * 2).clamp(least, meter.total() / 4);
+        self.run_first_round(steps, meter, on_progress);
+        self.strike_recoveries(least.max(meter.left() / 4), meter, on_progress);
         while self.run_pass(Extent::AllPoints, None, meter, on_progress) {}
+        self.strike_recoveries(meter.left(), meter, on_progress);
         self.second_thread.take();
+    }
+
+    /// Spends about `steps` on the generator's first runs without a fault and with each kind, beginning with the
+    /// cheapest. A series that those steps do not pay for is left out, unless it is [indispensable](is_indispensable).
+    fn run_first_round(&mut self, steps: u64, meter: &Meter, on_progress: &mut OnProgress<'_>) {
+        let end = meter.used() + steps;
+        let kinds = self.case.bounds.faults();
+        let mut round = Vec::from_iter(first_round(&kinds).filter_map(|number| {
+            let fault = purpose(&kinds, number).fault;
+            let cost = self.profile.steps_of_first_runs(fault)?;
+            (!self.is_violated(fault)).then_some((!is_indispensable(fault), cost, number))
+        }));
+        round.sort_unstable();
+        for (at, &(is_optional, cost, number)) in round.iter().enumerate() {
+            let left = end.saturating_sub(meter.used());
+            // The overdraft must cover the end of the series, or a job could be left unfinished.
+            let is_affordable = cost <= if is_optional { left } else { steps }
+                && cost <= meter.left_with_overdraft() / 2;
+            if is_affordable && self.may_continue() {
+                let share = cost.max(left / (round.len() - at) as u64);
+                let series = self.series(number, Extent::FirstRuns, share, meter);
+                self.run(series, meter, on_progress);
+            }
+        }
+    }
+
+    /// Spends about `steps` on crashes at the recovery points that the sweeps have revealed so far.
+    fn strike_recoveries(&mut self, steps: u64, meter: &Meter, on_progress: &mut OnProgress<'_>) {
+        let kinds = self.case.bounds.faults();
+        let crashes = (2..).zip(kinds).find(|(_, kind)| *kind == FaultKind::Crash);
+        let Some((number, kind)) = crashes.filter(|_| self.may_continue()) else {
+            return;
+        };
+        self.profile.plan_recovery_points();
+        let series = Series {
+            core_steps: steps,
+            ..self.series(number, Extent::RecoveryPoints, 0, meter)
+        };
+        // Each episode has two faults, and must not be cut short.
+        let is_affordable = |left: Remainder| {
+            let cost = (2 + OVERHEAD_EPISODES) * left.steps_per_episode;
+            left.recovery_episodes > 0 && steps > 0 && cost < self.limits(series, meter).all
+        };
+        if !self.is_violated(Some(kind)) && self.profile.remainder(kind).is_some_and(is_affordable)
+        {
+            self.run(series, meter, on_progress);
+        }
     }
 
     /// Divides the steps that are left among the sweeps that have not reached `extent`, and returns a series for
@@ -373,19 +475,19 @@ impl<'a> Episodes<'a> {
         rows.any(|row| row.fault == fault)
     }
 
-    /// Runs series with random faults until they have used `steps` steps.
+    /// Runs generated series until they have used `steps` steps.
     pub(super) fn sample(&mut self, steps: u64, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         let end = meter.used() + steps;
-        let kinds = self.case.bounds.faults().len() as u64;
+        let first = first_round(&self.case.bounds.faults());
+        let length = first.len() as u64;
         let costliest = self
             .finished
             .iter()
             .map(|series| series.used)
             .max()
             .unwrap_or(0);
-        // A round has one series for each kind of fault. The remaining steps are divided equally
-        // among the series of the round that have not run yet.
-        for (number, sharers) in (kinds as u32 + 2..).zip((1..=kinds.max(1)).rev().cycle()) {
+        // The remaining steps are divided equally among the series of the round that have not run yet.
+        for (number, sharers) in (first.end..).zip((1..=length).rev().cycle()) {
             // The overdraft must cover the end of the series, or a job could be left unfinished.
             let spare = meter.left_with_overdraft().saturating_sub(costliest);
             let share = end.saturating_sub(meter.used()).min(spare) / sharers;
@@ -432,6 +534,12 @@ impl<'a> Episodes<'a> {
             .found_mut()
             .filter(|found| found.verdict.is_clean_sample())
         {
+            let allowed = generated_kinds(&self.case.bounds.faults());
+            let may_add_worker = self.case.live.has_default_count;
+            found.notes.extend(profile.batch_note(&allowed));
+            found
+                .notes
+                .extend(profile.workload_note(may_add_worker, allowed.contains(&FaultKind::Delay)));
             found.notes.extend(deadlines);
             let mut rows = found.faults.rows.iter();
             if rows.any(|row| row.notes.contains_key(&RowNote::MissingCorePoints))
@@ -507,11 +615,16 @@ mod tests {
 
     #[test]
     fn the_sweep_has_one_series_for_each_row_and_then_the_kinds_take_turns() {
+        let round = |numbers: [u32; 3]| numbers.map(|number| purpose(&[Delay, Crash], number));
+        let roles = |numbers| round(numbers).map(|it| (it.fault, it.extent));
         let sweep = [None, Some(Delay), Some(Crash)].map(|fault| (fault, Extent::AllPoints));
-        assert_eq!([1, 2, 3].map(|n| purpose(&[Delay, Crash], n)), sweep);
-        let later = [Delay, Crash, Delay].map(|kind| (Some(kind), Extent::Random));
-        assert_eq!([4, 5, 6].map(|n| purpose(&[Delay, Crash], n)), later);
-        assert_eq!(purpose(&[], 2), (None, Extent::Random));
+        assert_eq!(roles([1, 2, 3]), sweep);
+        let later = [Some(Delay), Some(Crash), None].map(|fault| (fault, Extent::Random));
+        assert_eq!([roles([4, 5, 6]), roles([7, 8, 9])], [later; 2]);
+        let extra_workers = |numbers| round(numbers).map(|it| it.wants_extra_worker);
+        assert_eq!(extra_workers([4, 5, 6]), [false, false, true]);
+        assert_eq!(extra_workers([7, 8, 9]), [false, true, false]);
+        assert_eq!(extra_workers([10, 11, 12]), [true, false, true]);
     }
 
     #[test]
@@ -523,6 +636,7 @@ mod tests {
     fn left(core_episodes: u64, episodes: u64) -> Option<Remainder> {
         Some(Remainder {
             core_episodes,
+            recovery_episodes: 0,
             episodes,
             played: 1,
             steps_per_episode: 1_000,

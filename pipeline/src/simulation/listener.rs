@@ -59,9 +59,12 @@ impl Stage {
     pub(super) fn series(series: Series, steps: u64, meter: &Meter) -> Stage {
         let activity = match (series.fault.map(FaultKind::with_article), series.extent) {
             (None, Extent::Profile) => "following a job".to_owned(),
+            (None, Extent::FirstRuns) => "trying other workloads".to_owned(),
             (None, _) => "trying orders without a fault".to_owned(),
             (Some(noun), Extent::CorePoints) => format!("trying {noun} at the core points"),
             (Some(noun), Extent::AllPoints) => format!("trying {noun} at each point"),
+            (Some(noun), Extent::RecoveryPoints) => format!("trying {noun} during a recovery"),
+            (Some(noun), Extent::FirstRuns) => format!("trying {noun} with other workloads"),
             (Some(noun), _) => format!("trying {noun} at random"),
         };
         Stage {

@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, setup};
-use rowlock_explorer::{
-    Example, OnProgress, ProcessSpec, Reductions, Series, Worker, WorkerProfile,
-};
+use rowlock_explorer::{Example, OnProgress, Reductions, Series, WorkerProfile};
+use rowlock_model::Guarantee;
 use rowlock_model::fault::{FaultRow, FaultTable, RowRun};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::live::{ENQUEUE, JOB_PLACEHOLDER, LiveCounts};
@@ -21,7 +20,6 @@ use rowlock_model::program::Supervision;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Counts, Exploration, Verdict};
 use rowlock_model::work::{self, Allowance};
-use rowlock_model::{ErrorClass, Guarantee, Session};
 use rowlock_oracle::PropertyFacts;
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
@@ -29,7 +27,7 @@ use rowlock_scenarios::scenario::{
     CommandLine, Enqueue, Launch, Process, Property, SetupStep, Test, When,
 };
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::live::{SeriesSeed, run_setup, start_micros};
+use rowlock_wire::explore::live::{SeriesSeed, run_setup, script_producer, start_micros};
 use rowlock_wire::explore::{Client, Seeds};
 
 use super::attempt::{Attempt, Rejected, catch_panic};
@@ -250,6 +248,11 @@ impl<'a> Runner<'a> {
             options,
             ..
         } = self;
+        let case = if series.has_extra_worker {
+            &case.with_extra_worker()
+        } else {
+            case
+        };
         let earlier_profile = profile.clone();
         let mut db = self.db.clone();
         let seed = SeriesSeed {
@@ -269,7 +272,7 @@ impl<'a> Runner<'a> {
         });
         let workers = Vec::from_iter(workers);
         let producer = case.live.enqueue.as_ref().map(|enqueue| match enqueue {
-            Enqueue::Sql(sql) => sql_producer(Arc::clone(&sql.text)),
+            Enqueue::Sql(sql) => script_producer(Arc::clone(&sql.text)),
             Enqueue::Command(line) => {
                 let (client, program_for) = command_producer(case, options, line);
                 client.into_producer(server, seed, program_for)
@@ -337,7 +340,16 @@ impl<'a> Runner<'a> {
             let rejected = super::setup_objects::attribute(unsupported, case, &self.db);
             return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
-        super::complete_scope(&mut found, case);
+        if series.has_extra_worker && found.verdict.violation().is_some() {
+            super::complete_scope(&mut found, case);
+            found.notes.push(Note::hint(format!(
+                "this run has {} workers; to check only a certain number of workers, pass `--count`",
+                case.processes.len()
+            )));
+        } else {
+            // Most runs of a check that passes have had no extra worker.
+            super::complete_scope(&mut found, &self.case);
+        }
         found.scope.trusted_services = case.trusted_services();
         if let Some(debugging) = options.debugging.as_ref().filter(|_| example.is_none()) {
             debugging.keep(case, &found, |name, step| {
@@ -415,34 +427,6 @@ fn load_repeatably(case: &Case, options: &ExploreOptions) -> Option<BoxedEngine>
 pub(super) fn setup_supervision(case: &Case) -> Supervision {
     Supervision {
         allow_network: case.setup_allows_network(),
-    }
-}
-
-/// Returns the process that adds each job with a script.
-fn sql_producer(sql: Arc<str>) -> ProcessSpec {
-    ProcessSpec::new(ENQUEUE, move |worker| add_jobs(worker, Arc::clone(&sql)))
-}
-
-/// Runs the script `sql` whenever the scheduler asks for a job.
-async fn add_jobs(mut worker: Worker, sql: Arc<str>) {
-    let mut session = worker.session();
-    for job in 1.. {
-        worker.host.await_job(job).await;
-        let sql = sql.replace(JOB_PLACEHOLDER, &job.to_string());
-        loop {
-            let result = session.batch_execute(&sql).await;
-            let Some(error) = result.map_or_else(Some, |batch| batch.error) else {
-                break;
-            };
-            // The script may have begun a transaction.
-            let _ = session.batch_execute("ROLLBACK").await;
-            if !matches!(
-                error.class,
-                ErrorClass::Deadlock | ErrorClass::Serialization
-            ) {
-                worker.host.await_retry(job, &error.to_string()).await;
-            }
-        }
     }
 }
 
@@ -720,6 +704,7 @@ pub(crate) mod tests {
             seed: 1,
             number: 2,
             fault: Some(FaultKind::Crash),
+            has_extra_worker: false,
             extent,
             steps: 0,
             core_steps: 0,

@@ -113,6 +113,7 @@ impl Meter {
         self.stages.borrow().clone()
     }
 
+    /// Returns the number of steps in the budget.
     pub(super) fn total(&self) -> u64 {
         self.budget.steps().unwrap_or(ENDLESS).min(ENDLESS)
     }

@@ -48,6 +48,8 @@ pub(crate) struct Check {
     /// The programs, by the first word of the commands that they replace.
     programs: BTreeMap<&'static str, Arc<Start>>,
     options: CheckOptions,
+    /// Whether the check may add a worker, as it may if the command line has no `--count`.
+    has_default_count: bool,
 }
 
 impl Check {
@@ -69,6 +71,7 @@ impl Check {
                 handled = "job {n} handled"
             },
             programs: BTreeMap::new(),
+            has_default_count: false,
             options,
         }
     }
@@ -79,6 +82,12 @@ impl Check {
         F: Future<Output = Outcome> + Send + 'static,
     {
         self.process("worker", 2, main)
+    }
+
+    /// Leaves the number of workers to the check, so that some runs have a third one.
+    pub(crate) fn with_default_count(mut self) -> Check {
+        self.has_default_count = true;
+        self
     }
 
     /// Adds `count` instances of the program `main`.
@@ -186,6 +195,12 @@ impl Check {
         self.faults("delay")
     }
 
+    /// Runs only the first generated series without a fault, which begins with a worker that starts late.
+    pub(crate) fn generated_series(mut self) -> Check {
+        self.options.explore.series = Some(2);
+        self.faults("none")
+    }
+
     /// Sets the budget, in steps.
     pub(crate) fn budget(self, steps: u32) -> Check {
         self.with("budget", steps)
@@ -237,7 +252,8 @@ impl Check {
     /// with `--show-output`. The story of a violation is [verified](stories::verify) in every test.
     pub(crate) fn run(mut self) -> Report {
         let source = Source::new("workers.toml", self.scenario.to_string());
-        let scenario = Scenario::parse(source).unwrap();
+        let mut scenario = Scenario::parse(source).unwrap();
+        scenario.cases[0].live.has_default_count = self.has_default_count;
         let programs = self.programs;
         let start = move |startup: Startup| programs[&*startup.argv[0]](startup);
         self.options.explore.in_memory = Some(InMemory::new(start));

@@ -1,4 +1,4 @@
-//! Runs a handwritten plan, which no function of the catalog makes. A scenario is a value, so the runner
+//! Runs a handwritten plan, which no function of the catalog makes in this form. A scenario is a value, so the runner
 //! needs no change for it.
 
 use std::time::Duration;
@@ -55,11 +55,15 @@ fn batch_then_shutdown(jobs: usize) -> Value {
     })
 }
 
-fn run(jobs: usize, gives_back: bool) -> Report {
+/// Returns the check of two such [workers](worker).
+pub(crate) fn batching_queue(gives_back: bool) -> Check {
     let setup = "CREATE TABLE job (id int PRIMARY KEY, is_taken bool DEFAULT false)";
     Check::new(setup, "INSERT INTO job (id) VALUES ({n})")
         .workers(move |process| worker(process, gives_back))
-        .run_plan(batch_then_shutdown(jobs))
+}
+
+fn run(jobs: usize, gives_back: bool) -> Report {
+    batching_queue(gives_back).run_plan(batch_then_shutdown(jobs))
 }
 
 /// A full batch takes 48 seconds, and the worker is killed 30 seconds after the signal.

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use rowlock_model::fault::FaultKind::{self, Crash, Delay, Drop};
+use rowlock_model::fault::FaultKind::{self, Crash, Delay, Drop, Outage};
 use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
-use crate::poller::{DELETE, Idle, Poller, finish, ids, lease, queue, report_handled, run, sleep};
+use crate::poller::{
+    DELETE, Idle, Poller, connect_patiently, finish, ids, lease, queue, queue_with, report_handled,
+    run, sleep,
+};
 
 #[test]
 fn a_crash_loses_a_job_that_is_deleted_before_its_handler() {
@@ -229,4 +232,25 @@ fn faults_are_aimed_at_writes_behind_a_pooler() {
     report
         .assert_passes("none: once; drop: twice")
         .assert_says("at 2 of 2 points");
+}
+
+/// The worker marks its job as done before the handler, and runs the handler even if that has failed.
+#[test]
+fn an_outage_keeps_a_write_before_the_handler_from_the_server() {
+    async fn main(process: Process) -> Outcome {
+        loop {
+            let db = &mut connect_patiently(&process).await;
+            while let Ok(jobs) = ids(db, &lease("1 minute", 1), &[]).await {
+                for job in jobs {
+                    let _ = run(db, "SELECT 1 FROM setting").await;
+                    let _ = db.execute(DELETE, &[&job]).await;
+                    report_handled(&process, job);
+                }
+                sleep(&process, 20.0).await;
+            }
+        }
+    }
+    let check = queue_with("CREATE TABLE setting (n int)").workers(main);
+    let report = check.sweep(Outage).run();
+    report.assert_passes("none: once; outage: twice");
 }

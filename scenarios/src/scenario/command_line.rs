@@ -46,6 +46,8 @@ pub struct ProgramScenario {
     pub command: Vec<String>,
     /// The number of instances of the program, or of copies of each request.
     pub count: u8,
+    /// Whether `count` is only a default, because the user has not chosen a number.
+    pub has_default_count: bool,
     /// Whether an unsuccessful exit is an ordinary end of the process.
     pub may_fail: bool,
     /// How the program is supervised.
@@ -234,6 +236,7 @@ impl ProgramScenario {
         let live = Live {
             enqueue: texts.enqueue.clone().map(Enqueue::Sql).or(command),
             names_faults: self.names_faults,
+            has_default_count: self.has_default_count,
             ..Live::default()
         };
         live.check(&processes, &properties, texts.title.clone(), reader);

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::live::JOB_PLACEHOLDER;
+use rowlock_model::schedule::Schedule;
 use rowlock_model::work::Budget;
 
 use super::external::command_line;
@@ -29,6 +30,9 @@ pub struct Live {
     /// Whether delays are allowed only by default, beside faults that the user has chosen with a key such
     /// as `bounds.crashes`.
     pub implies_delay: bool,
+    /// Whether the user has left the number of workers to Rowlock, so that some episodes may have
+    /// [one more](Case::with_extra_worker).
+    pub has_default_count: bool,
     /// Whether the setup adds job 1. See [`Case::with_first_job`].
     pub has_first_job: bool,
     /// The seed, unless the caller chooses one.
@@ -49,6 +53,33 @@ impl Case {
     pub fn has_contract(&self) -> bool {
         let mut tests = self.properties.iter().map(|property| &property.test);
         tests.any(|test| matches!(test, Test::Event(test) if test.excuses_faults))
+    }
+
+    /// Returns the case with one more copy of its last process, such as `worker-3` after `worker-2`.
+    #[must_use]
+    pub fn with_extra_worker(&self) -> Case {
+        let mut case = self.clone();
+        case.processes.extend(self.processes.last().map(|last| {
+            let copies = self.processes.iter().filter(|it| it.group == last.group);
+            Process {
+                label: format!("{}-{}", last.group, copies.count() + 1).into(),
+                ..last.clone()
+            }
+        }));
+        case
+    }
+
+    /// Returns the case whose processes take the steps of `schedule`. That is this case, unless the schedule
+    /// comes from episodes with an [extra worker](Self::with_extra_worker).
+    #[must_use]
+    pub fn with_workers_of(&self, schedule: &Schedule) -> Case {
+        let larger = self.with_extra_worker();
+        let takes_part = |extra: &Process| schedule.events.iter().any(|it| it.actor == extra.label);
+        if self.live.enqueue.is_some() && larger.processes.last().is_some_and(takes_part) {
+            larger
+        } else {
+            self.clone()
+        }
     }
 
     /// Returns the case that an exhaustive search explores. A search has no process that adds jobs, so

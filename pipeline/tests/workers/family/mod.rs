@@ -179,7 +179,7 @@ const OUTBOX: Design = Design {
 };
 
 impl Design {
-    /// Returns the default check of two workers with this design.
+    /// Returns the default check of workers with this design.
     fn check(self) -> Check {
         let edit = |sql: &str| match self.bug {
             Some(Bug::UniqueCoversRunning) => {
@@ -195,7 +195,9 @@ impl Design {
         for (name, sql) in self.promises {
             check = check.never(name, sql);
         }
-        check.workers(move |process| worker::main(process, self))
+        check
+            .workers(move |process| worker::main(process, self))
+            .with_default_count()
     }
 
     /// Like [`check`](Self::check), but the workers have a bug.
@@ -297,7 +299,7 @@ mod designs {
 
 /// The tests of busy workers sweep only one kind of fault, because a whole check takes ten seconds.
 mod bugs {
-    use rowlock_model::fault::FaultKind::{Delay, Drop, Outage};
+    use rowlock_model::fault::FaultKind::{Crash, Delay, Drop, Outage};
 
     use super::*;
 
@@ -392,42 +394,48 @@ mod bugs {
         report.assert_fails("none: once; delay: NEVER");
     }
 
+    /// A new leader is elected within 40 s of a crash, so the crash must come late in the job's wait of 60 s.
+    #[test]
+    fn scheduler_looks_back_one_tick_after_a_crash() {
+        let check = CRON.with(Bug::SchedulerLooksBackOneTick);
+        let report = check.sweep(Crash).budget(4_000).run();
+        report.assert_fails("none: once; crash: NEVER");
+    }
+
     /// A request is merged into a job that is already running, and is deleted with it.
     #[test]
     fn unique_covers_running() {
         let report = UNIQUE.with(Bug::UniqueCoversRunning).run();
         report.assert_fails(&WITH_LEASES.replace("none: once", "none: NEVER"));
     }
-}
 
-/// The bugs that Rowlock does not find yet, as KNOWN-ISSUES.md says. **Each test asserts a wrong result**,
-/// and its comment names the right one. Move a test to `bugs` when a change makes it fail.
-mod known_misses {
-    use super::*;
-
-    /// A row gets its number at its `INSERT`. If a later number commits first, the cursor passes the earlier
-    /// row. The right result is `NEVER` for `none` or `delay`, but the one producer commits each job before
-    /// it adds the next.
+    /// A row gets its number at its `INSERT`. If a later number commits first, the cursor passes the earlier row.
     #[test]
     fn cursor_skips_late_commit() {
         let report = OUTBOX.with(Bug::CursorSkipsLateCommit).run();
-        report.assert_passes(WITH_LOCKS);
+        report
+            .assert_fails(&WITH_LOCKS.replace("none, delay: once", "none: once; delay: NEVER"))
+            .assert_says("two jobs are added in overlapping transactions");
     }
 
     /// One fault lets a lease expire. A second, between the two statements of the reaper, leaves a running
-    /// job without a lease, which nothing reaps. The right result is `NEVER` for `crash`, `drop`, `kill` or
-    /// `outage`, but an episode has only one fault.
+    /// job without a lease, which nothing reaps.
     #[test]
     fn reaper_in_two_steps() {
         let report = THREADS.with(Bug::ReaperInTwoSteps).run();
-        report.assert_passes(WITH_HEARTBEATS);
+        let crash = "delay: twice; crash: NEVER after two faults; drop";
+        report.assert_fails(&WITH_HEARTBEATS.replace("delay, crash, drop", crash));
     }
 
-    /// At READ COMMITTED, two workers both count one running job, and both claim another. The right result
-    /// is `violated: at most two jobs run` for `none`, but that takes a third worker.
+    /// At READ COMMITTED, two workers both count one running job, and both claim another. That takes a
+    /// third worker.
     #[test]
     fn limit_at_read_committed() {
         let report = LIMITS.with(Bug::LimitAtReadCommitted).run();
-        report.assert_passes(WITH_LEASES);
+        report
+            .assert_fails(
+                &WITH_LEASES.replace("none: once", "none: violated: at most two jobs run"),
+            )
+            .assert_says("this run has 3 workers");
     }
 }

@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use rowlock_model::client_action::{ClientAction, Disruption};
+use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Case;
@@ -89,13 +90,24 @@ impl Follower<'_, '_> {
         Ok(true)
     }
 
-    /// Sends a statement of the producer through the proxy's own session.
+    /// Sends a statement of the producer through the proxy's own session. The producer has a second session
+    /// for a job that commits late, and the proxy then opens one too.
     fn follow_producer(&mut self, event: &Event) -> Result<(), Halt> {
         let statements = event.statement.iter();
         for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
             let dialect = self.run.database.dbms.dialect();
             let sql = producer::with_constants(&statement.sql, &statement.args, dialect);
-            let result = self.run.observer.query(&sql, &statement.args);
+            let is_second = self
+                .events
+                .iter()
+                .any(|other| matches!(other.action(), Some(ClientAction::HoldCommit(_))))
+                && *event.actor != *ENQUEUE;
+            let session = match &mut self.second_producer {
+                _ if !is_second => &mut *self.run.observer,
+                Some(session) => session,
+                unopened => unopened.insert(self.run.database.connect_observer()?),
+            };
+            let result = session.query(&sql, &statement.args);
             result.map_err(|error| {
                 Halt::Limit(format!(
                     "Rowlock could not repeat a statement that adds a job: {error}"

@@ -38,6 +38,7 @@ use super::run::{Breach, Timing, initial_seeds, retry};
 use super::server::ServerRunner;
 use super::server::checks::{Checks, OBSERVABLE};
 use super::stages::{SerialRuns, breach_of, find_serial_failures, is_judged, run_serial_orders};
+use crate::client::DbSession;
 use crate::halt::{Discarded, Halt, Interrupt, ProxyError, Retry, check_interrupt};
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::may_replace;
@@ -582,6 +583,7 @@ fn attempt<'a>(
         differences: &mut differences,
         ends_idle: false,
         slowed: BTreeSet::new(),
+        second_producer: None,
     };
     let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
     for event in events {
@@ -747,6 +749,8 @@ struct Follower<'a, 'b> {
     ends_idle: bool,
     /// The processes whose next reply the schedule delays.
     slowed: BTreeSet<usize>,
+    /// The session for the jobs whose transactions stay open while other jobs are added.
+    second_producer: Option<DbSession>,
 }
 
 /// The result of looking for the request of a real program that corresponds to a statement in the

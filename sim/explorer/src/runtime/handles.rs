@@ -363,6 +363,27 @@ impl SimHost {
         self.emit(ENQUEUE, &[Value::text(job.to_string())]);
     }
 
+    /// Like [`await_job`](Self::await_job), for a producer that can keep the transaction of the job open.
+    /// Returns whether the scheduler wants that. The transaction must then not commit before
+    /// [`await_commit`](Self::await_commit) has returned.
+    pub async fn await_job_or_late_job(&self, job: u32) -> bool {
+        let actions = [ClientAction::Enqueue(job), ClientAction::HoldCommit(job)];
+        let is_late = self.perform_one(ENQUEUE, &actions).await == Some(1);
+        if is_late {
+            self.await_job(job).await;
+        } else {
+            self.emit(ENQUEUE, &[Value::text(job.to_string())]);
+        }
+        is_late
+    }
+
+    /// Waits until the scheduler of the live mode lets the [late job](Self::await_job_or_late_job) with this
+    /// number commit.
+    pub async fn await_commit(&self, job: u32) {
+        self.perform_one(ENQUEUE, &[ClientAction::ReleaseCommit(job)])
+            .await;
+    }
+
     /// Tells the scheduler of the live mode that adding the job with this number has failed for
     /// `reason`, and waits until the job is to be added again. That happens only if an injected fault
     /// may have caused the failure. The monitors already know of the job, so they get no event.

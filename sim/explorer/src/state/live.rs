@@ -23,6 +23,8 @@ pub(super) fn is_unlisted(action: &ClientAction) -> bool {
     matches!(
         action,
         ClientAction::Enqueue(_)
+            | ClientAction::HoldCommit(_)
+            | ClientAction::ReleaseCommit(_)
             | ClientAction::HoldReply
             | ClientAction::Disrupt(_)
             | ClientAction::Release(Release::Fail | Release::Kill, _)

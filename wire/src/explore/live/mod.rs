@@ -5,6 +5,7 @@
 //! * `history` drives the runs, and keeps the sequence of inputs that each has received.
 //! * `process` presents a worker, and the command that adds jobs, to the explorer.
 //! * `producer` decides when that command has added a job, and `commits` follows its transactions.
+//! * `script` adds the jobs with SQL instead of a command.
 //! * `excuse` decides whether the exit of a worker is due to a fault.
 //! * `setup` runs the setup command under virtual time, so that the same seed always gives the same
 //!   result.
@@ -14,6 +15,7 @@ mod excuse;
 mod history;
 mod process;
 mod producer;
+mod script;
 mod setup;
 
 use std::cell::RefCell;
@@ -30,6 +32,7 @@ use rowlock_model::rewrite::Rewriter;
 use rowlock_program::Program;
 
 use self::history::Histories;
+pub use self::script::script_producer;
 pub use self::setup::{add_first_job, run_setup, start_micros};
 use super::client::{Client, UNNOTICED_LOSS};
 use super::playback::Transcript;

@@ -72,6 +72,12 @@ pub(crate) fn conclude(
             }
             let finding = &*failure.finding;
             tally.add_violation(finding);
+            if let Some(faults) = failure.history.summary().double_fault() {
+                let [first, second] = faults.each_ref().map(|it| it.fault.kind().with_article());
+                let text = format!("{second} strikes during the recovery from {first}");
+                let row = tally.faults.row(finding.fault);
+                row.add_note(RowNote::TwoFaults, text);
+            }
             let violation = replay_with_story(&mut run, &failure)?;
             let episode = tally.counts.episodes;
             let (remarks, stall) = story::tell(
@@ -274,6 +280,7 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
              the job may or may not have been added",
         ));
     }
+    let has_covered_all_points = run.has_covered_all_points();
     let exploration = &mut *run.runner.exploration;
     if has_violation {
         notes.extend(exploration.false_alarm_notes());
@@ -289,7 +296,7 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
         );
         Note::assumption(text).in_background()
     }));
-    if run.series.is_sweep() && run.judge.roster().has_contract {
+    if has_covered_all_points && run.judge.roster().has_contract {
         notes.extend(tally.unsignaled_handler_note());
     }
     let restart = Note::assumption("a worker exited, so your deployment must restart it");

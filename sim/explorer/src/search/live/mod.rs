@@ -1,6 +1,6 @@
 //! The live mode, which tests programs with random schedules where a search cannot cover them all.
 //!
-//! An *episode* consists of a few jobs and at most one fault, and lasts until the jobs are done. A *run* is
+//! An *episode* consists of some jobs and usually at most one fault, and lasts until the jobs are done. A *run* is
 //! the sequence of episodes that the same running workers handle after one start from the setup. A *series*
 //! is a sequence of runs with one kind of fault.
 //!
@@ -16,7 +16,7 @@
 //! | [`plan`] | Says as data what an episode does: rules, each with a trigger and an action |
 //! | [`history`] | Lists what has happened in a run |
 //! | [`judge`] | Reads a history. It finds violations, asks for control runs, and fills the table |
-//! | [`catalog`] | Makes the plans: sweeps, races, solos, backlogs, random ones, and simpler ones |
+//! | [`catalog`] | Makes the plans: sweeps, generated runs, solos, and simpler ones |
 //! | [`pace`] | Decides how fast time passes while the workers wait, and when an episode is over |
 //! | [`runner`] | The trait of whatever executes a plan and records its history |
 //! | [`story`] | Describes a counterexample |
@@ -29,8 +29,8 @@
 //! # Finding a new kind of bug
 //!
 //! 1. Write a worker in memory that has the bug, and one that is correct.
-//! 2. Add a function to the catalog that returns a plan which reveals the bug, and play it in
-//!    `series/sequence.rs`.
+//! 2. Add a parameter or a value to the generator in `catalog/generator.rs`, or a point to the sweep, so that
+//!    some plan reveals the bug. Do not add a scenario to the series.
 //! 3. If the rules cannot express that plan, add a trigger, an action or a parameter. Never let a runner
 //!    ask which scenario it is running.
 //! 4. If the judge must draw a new conclusion, add the record that it needs, and test it on a handwritten

@@ -40,13 +40,13 @@ pub(crate) struct Plan {
     /// one. Otherwise the usual victim and the others take turns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_busier_table: bool,
-    /// Each rule fires at most once. The rules that add jobs fire in their order, because there is
-    /// only one producer. Other rules that are due at the same time also fire in their order, and before a job.
+    /// Each rule fires at most once. The rules that add jobs fire in their order, and so do those that inject
+    /// faults. Other rules that are due at the same time also fire in their order, and before a job.
     pub(crate) rules: Vec<Rule>,
 }
 
 /// How freely the steps of the workers are interleaved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Order {
     /// No statement is interrupted, and no reply is held back.
@@ -128,6 +128,9 @@ pub(crate) enum Trigger {
     Idle { program: usize },
     /// An instance of `program` is about to send a statement, after its instances have sent `passes` others.
     Statement { program: usize, passes: usize },
+    /// A worker is about to send the statement with this [digest](Place::site), with which it looks for jobs.
+    /// If no worker does so for a long time, the rule fires while they wait.
+    Poll { site: u64 },
     /// A worker reaches `place`, after the workers have passed it `passes` times. If the plan adds
     /// jobs, only the steps after the first of them count.
     At {
@@ -265,7 +268,10 @@ impl Fault {
 
     pub(crate) fn kind(self) -> FaultKind {
         match self.injection {
-            Injection::Pause | Injection::SlowReply | Injection::SlowStatement => FaultKind::Delay,
+            Injection::Pause
+            | Injection::SlowReply
+            | Injection::SlowStatement
+            | Injection::LateCommit => FaultKind::Delay,
             Injection::Crash | Injection::HandlerCrash => FaultKind::Crash,
             Injection::Drop(_) => FaultKind::Drop,
             Injection::Kill(_) => FaultKind::Kill,
@@ -300,6 +306,10 @@ pub(crate) enum Injection {
     /// meanwhile. The worker's timers and its other connections continue. This is possible only
     /// [before](Moment::Before) a statement.
     SlowStatement,
+    /// The transaction that adds the next job commits only when the workers next wait, so the job after it
+    /// becomes visible first. No time passes meanwhile, because a correct outbox may wait briefly for a gap
+    /// in its numbers. This strikes no worker, and needs a producer that [can do it](super::roster::Roster::can_commit_late).
+    LateCommit,
     /// The connection of a statement breaks. This too is possible only before that statement.
     Drop(Loss),
     Kill(Victim),
@@ -454,9 +464,14 @@ impl Plan {
         self.rules.iter().filter(|rule| rule.adds_job()).count()
     }
 
-    /// Returns the fault of the plan, if it has one.
+    /// Returns the first fault of the plan, if it has one.
     pub(crate) fn fault(&self) -> Option<Fault> {
         self.rules.iter().find_map(Rule::fault)
+    }
+
+    /// Iterates over the rules that inject faults.
+    pub(crate) fn faulty_rules(&self) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().filter(|rule| rule.fault().is_some())
     }
 
     /// Returns the plan without the rules that [belong to its faults](Rule::belongs_to_fault).
@@ -529,10 +544,16 @@ impl Plan {
         if times.any(|micros| !(0..=YEAR).contains(&micros)) {
             return Err("a time is negative, or longer than a year");
         }
-        if self.rules.iter().filter_map(Rule::fault).count() > 1 {
-            return Err("an episode has at most one fault");
+        let mut later_faults = self.faulty_rules().skip(1).filter_map(Rule::fault);
+        if later_faults.any(|fault| fault.injection != Injection::Crash) {
+            return Err("only a crash can follow the first fault of an episode");
         }
-        let places = Vec::from_iter(self.rules.iter().filter_map(|rule| rule.trigger.place()));
+        // Faults fire one after another, so they can share a place.
+        let mut places =
+            Vec::from_iter(self.faulty_rules().filter_map(|rule| rule.trigger.place()));
+        places.dedup();
+        let others = self.rules.iter().filter(|rule| rule.fault().is_none());
+        places.extend(others.filter_map(|rule| rule.trigger.place()));
         if BTreeSet::from_iter(&places).len() < places.len() {
             return Err("two rules have the same place");
         }
@@ -657,7 +678,7 @@ mod tests {
             ],
             &[
                 at(Moment::Before).then(drop()),
-                late.then(inject(Injection::Crash)),
+                late.then(inject(Injection::Pause)),
             ],
             &[Trigger::Now.then(inject(Injection::Crash))],
             &[Trigger::Now.then(Action::Advance(i64::MAX))],

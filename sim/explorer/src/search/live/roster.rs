@@ -20,6 +20,8 @@ pub(crate) struct Roster {
     /// The name of the *producer*, the process that adds the jobs. If there is none, the jobs are
     /// those of the setup.
     pub(crate) producer: Option<Arc<str>>,
+    /// Whether the producer can keep the transaction of one job open while it adds the next. Only a script can.
+    pub(crate) can_commit_late: bool,
     /// Whether the contract of a job queue is checked, as with `--handled`.
     pub(crate) has_contract: bool,
 }
@@ -60,6 +62,7 @@ impl Roster {
         Roster {
             workers: programs.iter().enumerate().map(worker).collect(),
             producer: Some("enqueue".into()),
+            can_commit_late: true,
             has_contract: true,
         }
     }

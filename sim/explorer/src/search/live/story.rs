@@ -43,7 +43,8 @@ pub(crate) fn lasting_faults(roster: &Roster, history: &History) -> Vec<Entry> {
             | Injection::Drop(_)
             | Injection::Kill(_)
             | Injection::Error
-            | Injection::HandlerCrash => return None,
+            | Injection::HandlerCrash
+            | Injection::LateCommit => return None,
         };
         let mut entries = history.entries().iter();
         let end = entries.find(|entry| matches!(entry.record, Record::FaultEnded(it) if it == at));
@@ -75,6 +76,10 @@ fn describe(roster: &Roster, injected: &InjectedFault, end_micros: i64) -> Strin
         format!("step {step}, before the reply to step {sent} has arrived")
     });
     match (injected.fault.injection, after) {
+        (Injection::LateCommit, _) => {
+            "two jobs are added in overlapping transactions, and the first of them commits last"
+                .to_owned()
+        }
         _ if injected.fault.is_delay() && is_brief => {
             format!("`{label}` is held up for a moment")
         }
@@ -200,7 +205,10 @@ pub(crate) fn tell(
         if summary.plans.iter().any(Plan::has_late_start) {
             fault += ", and one worker starts late";
         }
-        text += &if !earlier.is_empty() {
+        text += &if let ([first], Some(_)) = (earlier, summary.double_fault()) {
+            let first = describe(roster, first, finding.end.micros);
+            format!("in this run {first}, and during the recovery {fault}")
+        } else if !earlier.is_empty() {
             let count = injected_faults.len();
             format!(
                 "Rowlock injected {count} faults into this run, although the violation may \

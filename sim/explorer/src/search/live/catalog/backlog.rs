@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use rowlock_model::note::{Note, Placement};
+use rowlock_model::note::Note;
 
 use super::sweep::BATCH_JOBS;
 use super::{Catalog, RACE_GATHERING};
@@ -34,7 +34,7 @@ use crate::search::live::time::{HOUR, duration, max_delay};
 const JOBS: usize = 6;
 
 /// The number of jobs in the largest batch or capacity that is tested.
-const BATCH_MAX: usize = 100;
+pub(crate) const BATCH_MAX: usize = 100;
 
 /// The numbers of jobs in the [measurements](Backlog::Measurement). Adding a job costs steps, so the larger
 /// measurement is made only if the smaller one had too few jobs.
@@ -50,13 +50,15 @@ pub(crate) enum Backlog {
     Measurement(usize),
     /// This many jobs, which are exactly one batch, or the capacity of the workers.
     Exact(usize),
+    /// This many jobs, which the [generator](super::generator) has drawn.
+    Drawn(usize),
 }
 
 impl Backlog {
     fn jobs(self) -> usize {
         match self {
             Backlog::First => JOBS,
-            Backlog::Measurement(jobs) | Backlog::Exact(jobs) => jobs,
+            Backlog::Measurement(jobs) | Backlog::Exact(jobs) | Backlog::Drawn(jobs) => jobs,
         }
     }
 }
@@ -95,7 +97,7 @@ pub(crate) fn waiting_jobs(plan: &Plan) -> usize {
 /// an `age` in microseconds, and `places` are those of the workers.
 pub(crate) fn gap_note(backlog: Backlog, reason: &Unknown, age: i64, places: &Places) -> Note {
     let age = duration(age);
-    let subject = if backlog != Backlog::First {
+    let subject = if matches!(backlog, Backlog::Measurement(_) | Backlog::Exact(_)) {
         "as many jobs as the workers can take at once, as in a full batch"
     } else if places.has_lead_ins() {
         &format!("a full batch, or any jobs that are {age} old when the workers start")
@@ -146,27 +148,13 @@ fn capacity_note(capacity: usize, micros: i64) -> Note {
     .in_background()
 }
 
-/// Returns the caveat that the short report shows in place of the notes on batches and on the capacity, if
-/// `notes` has any of those.
-pub(crate) fn batch_caveat(notes: &[Note]) -> Option<Note> {
-    let has_batch = notes
-        .iter()
-        .any(|note| note.placement == Placement::Background);
-    has_batch.then(|| {
-        let text =
-            format!("batches were tried only without a fault, and with at most {BATCH_MAX} jobs");
-        Note::coverage(text).under_row(None)
-    })
-}
-
 /// Returns `size` as text, such as `more than 100`, and a clause that describes the test of that many
 /// jobs, which has taken `micros` microseconds.
 fn describe_test(size: usize, micros: i64) -> (String, String) {
     let jobs = size.min(BATCH_MAX);
     let more = if size > jobs { "more than " } else { "" };
     let test = format!(
-        "the workers needed {} for {jobs} waiting jobs, which Rowlock tried only at their start \
-         and without a fault",
+        "the workers needed {} for {jobs} waiting jobs",
         duration(micros)
     );
     (format!("{more}{jobs}"), test)

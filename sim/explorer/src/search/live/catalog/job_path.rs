@@ -4,6 +4,8 @@
 //! fault at each of them. A job is typically lost or repeated by a fault at one of three *core points* of its
 //! path, so those come first, and a row of the table cannot pass without them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::search::live::history::{Entry, EventRole, JobRows, Record};
 use crate::search::live::plan::{Place, PlaceKind};
 
@@ -33,6 +35,15 @@ pub(crate) struct JobPath {
     pub(crate) core: Vec<(CorePoint, Place)>,
     /// The distinct writes and events from the arrival of the job until its acknowledgment.
     pub(crate) places: Vec<Place>,
+    /// The statement with which the acknowledgment begins after the handler. For example, of
+    /// `SELECT finish_job(1)` and `COMMIT`, the second is the core point, but the first already locks the job.
+    pub(crate) start_of_acknowledgment: Option<Place>,
+    /// The commits before the handler that change the job after an earlier commit has, such as one that marks
+    /// a claimed job as started.
+    pub(crate) further_changes: BTreeSet<Place>,
+    /// The writes that the workers keep repeating while the job waits for its first change, such as the renewal
+    /// of a leader's lease while a scheduled job is not due. Each has the number of its occurrences.
+    pub(crate) periodic_writes: BTreeMap<Place, usize>,
 }
 
 /// A step at a place.
@@ -85,12 +96,50 @@ impl JobPath {
                 path.places.push(visit.place);
             }
         }
+        path.start_of_acknowledgment = acknowledgment.and_then(|offset| {
+            let worker = later[offset].worker;
+            let backward = later[..=offset]
+                .iter()
+                .rev()
+                .filter(|visit| visit.worker == worker);
+            backward.map(|visit| visit.place).reduce(|first, earlier| {
+                if first.previous == Some(earlier.site) {
+                    earlier
+                } else {
+                    first
+                }
+            })
+        });
+        if let Some(first) = visits[..at].iter().position(|visit| visit.changes_job) {
+            let changes = visits[first..at].iter().filter(|visit| visit.changes_job);
+            path.further_changes
+                .extend(changes.map(|visit| visit.place));
+            path.further_changes.remove(&visits[first].place);
+            path.periodic_writes = periodic_writes(&visits[..first]);
+        }
         path
+    }
+
+    /// Returns the place of a core point, if the workers have that point.
+    pub(crate) fn place_of(&self, point: CorePoint) -> Option<Place> {
+        let (_, place) = self.core.iter().find(|(other, _)| *other == point)?;
+        Some(*place)
     }
 
     pub(crate) fn is_core(&self, place: Place) -> bool {
         self.core.iter().any(|(_, core)| *core == place)
     }
+}
+
+/// Returns the writes that occur in `visits` between at least three different waits, with the numbers of
+/// their occurrences.
+fn periodic_writes(visits: &[Visit]) -> BTreeMap<Place, usize> {
+    let mut waits = BTreeMap::<Place, Vec<usize>>::new();
+    for visit in visits.iter().filter(|it| it.place.kind == PlaceKind::Write) {
+        waits.entry(visit.place).or_default().push(visit.waits);
+    }
+    waits.retain(|_, waits| BTreeSet::from_iter(waits.iter()).len() >= 3);
+    BTreeMap::from_iter(waits.into_iter().map(|(place, waits)| (place, waits.len())))
 }
 
 /// Returns the visits after the arrival of the first job in `entries`, and the position of the one that reports
@@ -135,10 +184,10 @@ mod tests {
     use super::*;
     use crate::search::live::history::{RowChange, Writer};
 
-    /// Returns the positions of the core points, and the number of places on the path, for a worker that
-    /// takes these steps after a job has arrived. `J` writes the job, `W` writes another row, `R` reads, `H`
-    /// reports the job as handled, and `.` waits.
-    fn path(steps: &str) -> (Vec<u64>, usize) {
+    /// Returns the path of a worker that takes these steps after a job has arrived. `J` writes the job, `W`
+    /// writes another row, `R` reads, `H` reports the job as handled, and `.` waits. `C` is like `J`, but
+    /// commits the transaction of the step before it. The site of each step is its position.
+    fn follow(steps: &str) -> JobPath {
         let mut versions = (0..).map(|version| Row::from([Value::Int(version)]));
         let mut old = None;
         let mut change = |writer| {
@@ -154,7 +203,7 @@ mod tests {
                 place: Place {
                     program: 0,
                     site,
-                    previous: None,
+                    previous: (step == 'C').then(|| site - 1),
                     kind,
                 },
             };
@@ -165,7 +214,7 @@ mod tests {
                 role: EventRole::Handled,
             };
             records.extend(match step {
-                'J' => vec![reached(PlaceKind::Write), change(Writer::Worker(0))],
+                'J' | 'C' => vec![reached(PlaceKind::Write), change(Writer::Worker(0))],
                 'W' => vec![reached(PlaceKind::Write)],
                 'R' => vec![reached(PlaceKind::Read)],
                 'H' => vec![reached(PlaceKind::Event), handled],
@@ -177,7 +226,12 @@ mod tests {
             micros: 0,
             record,
         });
-        let path = JobPath::of(&Vec::from_iter(entries));
+        JobPath::of(&Vec::from_iter(entries))
+    }
+
+    /// Returns the positions of the core points among the [steps](follow), and the number of places on the path.
+    fn path(steps: &str) -> (Vec<u64>, usize) {
+        let path = follow(steps);
         let core = path.core.iter().map(|(_, place)| place.site);
         (core.collect(), path.places.len())
     }
@@ -191,6 +245,18 @@ mod tests {
     fn a_queue_that_leaves_the_job_alone_has_its_core_points_beside_the_handler() {
         assert_eq!(path("WWR.HWW"), (vec![1, 4, 5], 4));
         assert_eq!(path("RR.HJ"), (vec![1, 3, 4], 2));
+    }
+
+    #[test]
+    fn an_acknowledgment_begins_with_the_first_statement_of_its_transaction_after_the_handler() {
+        let start = |steps| {
+            follow(steps)
+                .start_of_acknowledgment
+                .map(|place| place.site)
+        };
+        assert_eq!(start("JH"), None);
+        assert_eq!(start("JHWJ"), Some(3));
+        assert_eq!(start("JHWRC"), Some(3));
     }
 
     #[test]

@@ -1,18 +1,22 @@
 //! The *catalog*, which makes the plans of all episodes. Each scenario is a function that returns a
 //! [`Plan`], so neither a runner nor the judge knows which scenario it deals with.
 //!
-//! * This file has the plans with a few jobs and one fault, the [race](Catalog::race), the
-//!   [hold](Catalog::hold) and the [solo](Catalog::solo).
-//! * `sweep` aims a fault at each point of the workers in turn, and `random` draws plans at random.
-//! * `job_path` finds the core points, with which a sweep begins.
+//! * This file has the plans with a few jobs and one fault, the [hold](Catalog::hold) and the [solo](Catalog::solo).
+//! * `sweep` aims a fault at each point of the workers in turn.
+//! * `job_path` finds the core points, with which a sweep begins, and `recovery` the points that only a fault reveals.
+//! * `generator` chooses the parameters of the other runs, and `random` draws the plans of their episodes.
+//! * `polls` finds the statements with which the workers look for jobs.
 //! * `backlog` lets jobs age before the workers start, and adds enough of them to keep the workers busy.
 //! * `failure` makes the handler of a job fail.
 //! * `simpler` proposes simpler plans for a run that violates a property.
 
 pub(crate) mod backlog;
 pub(crate) mod failure;
+pub(crate) mod generator;
 pub(crate) mod job_path;
-mod random;
+pub(crate) mod polls;
+pub(crate) mod random;
+pub(crate) mod recovery;
 pub(crate) mod simpler;
 pub(crate) mod sweep;
 
@@ -158,7 +162,7 @@ impl Catalog {
     /// for notifications finds only one job at a time otherwise.
     pub(crate) fn batch(&mut self) -> Plan {
         let mut plan = self.settling_for(0, 0);
-        plan.rules = vec![Trigger::WithPreviousJob.then(Action::AddJob); sweep::BATCH_JOBS];
+        plan.rules = burst(sweep::BATCH_JOBS);
         plan
     }
 
@@ -197,19 +201,9 @@ impl Catalog {
         workers.rfind(|worker| *worker != struck && may_be_late(*worker))
     }
 
-    /// Returns the plan of a *race*: a short episode without a fault, in which the workers wake up
-    /// together and compete for one job. If `is_strict`, its timers stay within the bounds.
-    ///
-    /// The contract excuses a double claim in an episode with a fault, so the other episodes rarely report one.
-    pub(crate) fn race(&mut self, is_strict: bool) -> Plan {
-        let mut plan = self.settling_for(1, 0);
-        plan.order = Order::Racing;
-        plan.timers.gathering = if is_strict {
-            RACE_GATHERING.min(allowed_lateness(&self.bounds))
-        } else {
-            RACE_GATHERING
-        };
-        plan
+    /// Returns the longest [gathering](Timers::gathering) that stays within the bounds.
+    fn strict_gathering(&self) -> i64 {
+        RACE_GATHERING.min(allowed_lateness(&self.bounds))
     }
 
     /// Returns the plan of a *hold*: two jobs arrive together, and the first worker that is about to take the
@@ -219,7 +213,7 @@ impl Catalog {
     /// relay with a cursor skips a row only if a later row is inserted, committed and relayed before it commits.
     pub(crate) fn hold(&mut self, place: Place) -> Plan {
         let mut plan = self.batch();
-        plan.timers.gathering = RACE_GATHERING.min(allowed_lateness(&self.bounds));
+        plan.timers.gathering = self.strict_gathering();
         plan.rules
             .push(Trigger::at(place, Moment::Before).then(Action::Hold));
         plan
@@ -255,6 +249,11 @@ fn prompt_job() -> Rule {
     Trigger::AfterPreviousJob(0).then(Action::AddJob)
 }
 
+/// Returns the rules that add `jobs` jobs before any worker reacts.
+fn burst(jobs: usize) -> Vec<Rule> {
+    vec![Trigger::WithPreviousJob.then(Action::AddJob); jobs]
+}
+
 /// Returns whether a fault is aimed only at statements, and not at events, if it strikes at this moment.
 fn needs_statement(injection: Injection, moment: Moment) -> bool {
     match injection {
@@ -266,6 +265,7 @@ fn needs_statement(injection: Injection, moment: Moment) -> bool {
         | Injection::Pause
         | Injection::Kill(_)
         | Injection::Error
-        | Injection::HandlerCrash => false,
+        | Injection::HandlerCrash
+        | Injection::LateCommit => false,
     }
 }

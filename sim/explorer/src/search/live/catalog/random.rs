@@ -1,18 +1,29 @@
-//! Draws the plan of an episode at random: when its jobs arrive, which fault is injected where, and for
-//! how long the workers keep running afterward.
+//! Draws the plans of the episodes in a [generated](super::generator) run: when their jobs arrive, which fault
+//! is injected where, and for how long the workers keep running afterward.
 
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 
-use super::{AimedFault, Catalog, RACE_GATHERING, needs_statement};
+use super::generator::{Burst, GeneratedRun, Workload};
+use super::job_path::{CorePoint, JobPath};
+use super::{AimedFault, Catalog, RACE_GATHERING, burst, needs_statement, prompt_job};
 use crate::search::live::plan::{
-    Action, Fault, Injection, Moment, Order, OutageForm, Place, PlaceKind, Plan, Trigger, Victim,
-    Wakener,
+    Action, Fault, Injection, Moment, Order, OutageForm, Place, PlaceKind, Plan, Rule, Trigger,
+    Victim, Wakener,
 };
 use crate::search::live::sampler::Sampler;
 use crate::search::live::time::{
     LONG_SETTLING, MILLISECOND, SECOND, SETTLING, SHORT_SETTLING, max_length,
 };
+
+/// How far a generated run has come.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress {
+    /// The number of episodes that it has had.
+    pub(crate) episodes: u32,
+    /// The number of steps of the budget that remain for it.
+    pub(crate) steps_left: u64,
+}
 
 /// When a random fault strikes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,53 +51,192 @@ impl Timing {
 }
 
 impl Catalog {
-    /// Draws the random plan of an episode. `places` are the statements and events at which a fault
-    /// of `kind` can be injected, so the plan has no fault if there are none.
-    pub(crate) fn random(&mut self, kind: Option<FaultKind>, places: &[Place]) -> Plan {
-        let has_producer = self.roster.has_producer();
-        let sampler = &mut self.sampler;
-        let jobs = if has_producer {
-            1 + sampler.below(3)
-        } else {
-            0
-        };
-        let arrivals = (0..jobs).map(|_| match sampler.below(3) {
-            0 => Trigger::WithPreviousJob,
-            1 => Trigger::AfterPreviousJob(sampler.log_uniform(10 * MILLISECOND, 5 * SECOND)),
-            _ => Trigger::DuringStatement(sampler.below(8)),
-        });
-        let rules = Vec::from_iter(arrivals.map(|trigger| trigger.then(Action::AddJob)));
-        // One episode in six has no fault. Those episodes discover the places for later faults, and
-        // find the races that a fault would prevent.
-        let kind = kind.filter(|_| sampler.chance(5, 6));
-        let aimed = kind.and_then(|kind| {
-            draw_fault(sampler, kind, max_length(kind, &self.bounds), places, jobs)
+    /// Draws the plan of the next episode of `run`. `places` are the statements and events at which a fault
+    /// can be injected, so the plan has no fault if there are none.
+    pub(crate) fn generated(
+        &mut self,
+        run: &GeneratedRun,
+        progress: Progress,
+        workload: &Workload,
+        places: &[Place],
+    ) -> Plan {
+        let parameters = run.parameters;
+        let mut plan = self.settling_for(0, 0);
+        plan.order = parameters.order;
+        if self.roster.has_producer() {
+            plan.rules = self.arrivals(run, progress, workload);
+        }
+        if parameters.order == Order::Racing {
+            // Only a repeated job counts once timers were later than the bounds allow, so the first half
+            // of the episodes stays within them.
+            let is_late =
+                2 * progress.episodes >= run.episodes || 2 * progress.steps_left <= run.steps;
+            plan.timers.gathering = if is_late && self.roster.has_contract {
+                RACE_GATHERING
+            } else {
+                self.strict_gathering()
+            };
+        } else if !run.is_aimed && self.sampler.chance(1, 3) {
+            plan.timers.gathering = RACE_GATHERING;
+        }
+        if matches!(parameters.burst, Burst::Full | Burst::Many) {
+            // The lateness of each timer in a handler would add up over the jobs of a batch.
+            plan.timers.tolerance = 0;
+        }
+        if parameters.has_overlap {
+            self.overlap_commits(&mut plan, &workload.polls, progress.episodes as usize);
+            return plan;
+        }
+        let aimed = parameters.fault.and_then(|kind| {
+            let longest = max_length(kind, &self.bounds);
+            if run.is_aimed {
+                return fault_at_first_job(kind, longest, &workload.path);
+            }
+            // One episode in six has no fault. Those episodes discover the places for later faults, and
+            // find the races that a fault would prevent.
+            let has_fault = self.sampler.chance(5, 6);
+            let sampler = &mut self.sampler;
+            has_fault.then(|| draw_fault(sampler, kind, longest, places, plan.jobs()))?
         });
         let abandons_work = aimed.is_some_and(|aimed| !aimed.fault.is_delay());
-        // A long wait is the most expensive part of an episode, so it is chosen mainly after a
-        // fault that can leave a lease to expire.
-        let settling = if sampler.chance(1, if abandons_work { 4 } else { 32 }) {
-            LONG_SETTLING
-        } else if has_producer && sampler.chance(1, 2) {
-            // No wait is needed, because the same workers keep running in the next episode.
-            0
-        } else {
-            sampler.log_uniform(SECOND, SETTLING)
-        };
-        let settling = settling.max(SHORT_SETTLING * i64::from(abandons_work));
-        let mut plan = self.settling_for(0, settling);
-        plan.rules = rules;
-        if self.sampler.chance(2, 3) {
-            plan.order = Order::Disorderly;
+        let is_race = parameters.order == Order::Racing && aimed.is_none();
+        if !run.is_aimed && !is_race {
+            plan.settling.micros = self.draw_settling(abandons_work);
         }
-        if self.sampler.chance(1, 3) {
-            plan.timers.gathering = RACE_GATHERING;
+        if abandons_work {
+            plan.settling.micros = plan.settling.micros.max(SHORT_SETTLING);
         }
         if let Some(aimed) = aimed {
             self.add_fault(&mut plan, aimed);
         }
         plan
     }
+
+    /// Draws the number of jobs in a burst of this size, for which `steps` steps of the budget remain.
+    pub(crate) fn draw_jobs(&mut self, size: Burst, steps: u64, workload: &Workload) -> usize {
+        match size {
+            Burst::One => 1,
+            Burst::Few => 1 + self.sampler.below(self.roster.workers.len().max(2) + 1),
+            Burst::Full => workload.load.map_or(1, |load| load.jobs),
+            Burst::Many => {
+                let most = workload.affordable_jobs(steps).max(1);
+                most - self.sampler.below(most.div_ceil(2))
+            }
+        }
+    }
+
+    /// Draws the rules that add the jobs of the next episode of `run`.
+    fn arrivals(
+        &mut self,
+        run: &GeneratedRun,
+        progress: Progress,
+        workload: &Workload,
+    ) -> Vec<Rule> {
+        let size = run.parameters.burst;
+        let jobs = self.draw_jobs(size, progress.steps_left, workload);
+        match size {
+            Burst::One => vec![prompt_job()],
+            Burst::Full | Burst::Many => burst(jobs),
+            // All workers can claim at the same moment only if each of them finds a job.
+            Burst::Few
+                if run.parameters.order == Order::Racing && progress.episodes.is_multiple_of(2) =>
+            {
+                burst(jobs.max(self.roster.workers.len()))
+            }
+            Burst::Few => {
+                let sampler = &mut self.sampler;
+                let triggers = (0..jobs).map(|_| match sampler.below(3) {
+                    0 => Trigger::WithPreviousJob,
+                    1 => {
+                        Trigger::AfterPreviousJob(sampler.log_uniform(10 * MILLISECOND, 5 * SECOND))
+                    }
+                    _ => Trigger::DuringStatement(sampler.below(8)),
+                });
+                Vec::from_iter(triggers.map(|trigger| trigger.then(Action::AddJob)))
+            }
+        }
+    }
+
+    /// Draws for how long the workers keep running after the last job. A long wait is the most expensive part
+    /// of an episode, so it is chosen mainly after a fault that `abandons_work`, whose lease must expire.
+    fn draw_settling(&mut self, abandons_work: bool) -> i64 {
+        if self.sampler.chance(1, if abandons_work { 4 } else { 32 }) {
+            LONG_SETTLING
+        } else if self.roster.has_producer() && self.sampler.chance(1, 2) {
+            // No wait is needed, because the same workers keep running in the next episode.
+            0
+        } else {
+            self.sampler.log_uniform(SECOND, SETTLING)
+        }
+    }
+
+    /// Lets the first job of `plan` [commit late](Injection::LateCommit), after a second one. Both are added just
+    /// before one of the `polls`, with which the episodes take `turn`s, so that a worker sees only the second.
+    fn overlap_commits(&self, plan: &mut Plan, polls: &[u64], turn: usize) {
+        let (fault, job) = if let Some(at) = turn.checked_rem(polls.len()) {
+            let poll = Trigger::Poll { site: polls[at] };
+            (poll, poll)
+        } else {
+            // The notification of the second job wakes these workers.
+            let mut workers = self.roster.workers.values();
+            let program = workers.next().map_or(0, |worker| worker.program);
+            (Trigger::Idle { program }, Trigger::AfterPreviousJob(0))
+        };
+        let later_jobs = burst(plan.jobs().max(2) - 1);
+        plan.rules = vec![
+            fault.then(Action::Inject(Fault::new(Injection::LateCommit, 0))),
+            job.then(Action::AddJob),
+        ];
+        plan.rules.extend(later_jobs);
+    }
+
+    /// Returns the plan of an episode in which one worker starts only when another has claimed the job, as when a
+    /// deployment adds a worker. Returns `None` if `path` has no claim, or if the program has only one instance.
+    pub(crate) fn late_worker(&self, path: &JobPath) -> Option<Plan> {
+        let claim = path.place_of(CorePoint::Claim)?;
+        let handler = path.place_of(CorePoint::Handler)?;
+        let start = Action::Start(vec![self.rival(handler.program)?]);
+        let mut plan = self.fixed(1);
+        plan.rules.extend([
+            Trigger::at(claim, Moment::After).then(start.clone()),
+            // A handler that takes no time would otherwise be over before the new worker has connected.
+            Trigger::at(handler, Moment::Before).then(Action::Hold),
+            // The workers may need each other in order to claim a job.
+            Trigger::JobWaiting(SETTLING).then(start),
+        ]);
+        Some(plan)
+    }
+}
+
+/// Returns a fault of `kind` that strikes a worker at the first job of a batch, when the most jobs are waiting in
+/// its memory. A pause or an outage lasts for `longest` microseconds.
+fn fault_at_first_job(kind: FaultKind, longest: i64, path: &JobPath) -> Option<AimedFault> {
+    use CorePoint::{Acknowledgment, Claim, Handler};
+    let (injection, point, moment) = match kind {
+        FaultKind::Delay if longest == 0 => return None,
+        FaultKind::Delay => (Injection::Pause, Handler, Moment::After),
+        FaultKind::Crash => (Injection::Crash, Handler, Moment::After),
+        FaultKind::Drop => (
+            Injection::Drop(Loss::ReplyLost),
+            Acknowledgment,
+            Moment::Before,
+        ),
+        FaultKind::Kill => (
+            Injection::Kill(Victim::Sender),
+            Acknowledgment,
+            Moment::Before,
+        ),
+        FaultKind::Outage => (
+            Injection::Outage(OutageForm::RESTART),
+            Claim,
+            Moment::NextWait,
+        ),
+        FaultKind::Shutdown => (Injection::Shutdown, Claim, Moment::NextWait),
+        FaultKind::Error => return None,
+    };
+    let place = path.place_of(point).or(path.place_of(Claim))?;
+    let fault = Fault::new(injection, longest);
+    Some(AimedFault::new(Trigger::at(place, moment), fault))
 }
 
 /// Draws a fault of `kind` that lasts for at most `longest` microseconds, in an episode with `jobs` jobs.
@@ -195,7 +345,13 @@ mod tests {
         let places = [PlaceKind::Event, PlaceKind::Write].map(place);
         let roster = Roster::of_queue(&[0, 0]);
         let mut catalog = Catalog::new(roster, bounds.clone(), Sampler::new(1, 1));
-        Vec::from_iter((0..200).map(|_| catalog.random(Some(kind), &places)))
+        let run = GeneratedRun::with_random_faults(kind);
+        let progress = Progress {
+            episodes: 0,
+            steps_left: run.steps,
+        };
+        let workload = Workload::default();
+        Vec::from_iter((0..200).map(|_| catalog.generated(&run, progress, &workload, &places)))
     }
 
     #[test]
@@ -206,7 +362,7 @@ mod tests {
                     .iter()
                     .filter_map(Plan::fault),
             );
-            assert!(!drawn.is_empty());
+            assert_eq!(drawn.is_empty(), kind == FaultKind::Error);
             assert!(drawn.iter().all(|fault| fault.kind() == kind));
         }
     }

@@ -46,8 +46,9 @@ impl From<Vec<Plan>> for Candidate {
 pub(crate) type Pass = fn(Original<'_>) -> Vec<Candidate>;
 
 /// The passes for a run in which no worker has [stalled](Original::may_have_stall), in their order.
-pub(crate) const PASSES: [Pass; 5] = [
+pub(crate) const PASSES: [Pass; 6] = [
     fewer_episodes,
+    one_fault,
     shorter_delay,
     confirmable_fault,
     shorter_advance,
@@ -170,6 +171,19 @@ fn fewer_episodes(original: Original<'_>) -> Vec<Candidate> {
         candidate.steps_limit = original.finding.end.steps;
     }
     candidates
+}
+
+/// Proposes each of the faults alone, if an episode has had two.
+fn one_fault(original: Original<'_>) -> Vec<Candidate> {
+    let without = |injected: &InjectedFault| {
+        let mut plans = original.summary.plans.clone();
+        let omitted = injected.trigger.place();
+        let rules = &mut plans[injected.episode].rules;
+        rules.retain(|rule| rule.fault().is_none() || rule.trigger.place() != omitted);
+        Candidate::from(plans)
+    };
+    let faults = original.summary.double_fault().into_iter().flatten();
+    faults.map(without).collect()
 }
 
 /// Proposes a delay that lasts until 10 seconds after the last event that a worker has reported during

@@ -15,6 +15,7 @@ use rowlock_model::schedule::Loss;
 use rowlock_model::verdict::Bounds;
 
 use super::job_path::{CorePoint, JobPath};
+use super::recovery::Cause;
 use super::{AimedFault, BRIEF_OUTAGE, needs_statement};
 use crate::search::live::history::Strike;
 use crate::search::live::judge::Places;
@@ -50,6 +51,8 @@ pub(crate) struct Sweep {
     other_parts: BTreeMap<Part, VecDeque<AimedFault>>,
     /// The path of a job. Without one, no point is a core point.
     path: JobPath,
+    /// The [recovery points](super::recovery), each with the fault that leads to it.
+    causes: BTreeMap<Place, Cause>,
     /// The places that an episode has failed to reach, each with the number of jobs for its later
     /// episodes. That is a batch if the failed episode had one job, and one job if it had a batch.
     unreached: BTreeMap<Place, usize>,
@@ -62,30 +65,6 @@ pub(crate) struct Sweep {
     discarded: BTreeSet<Place>,
     /// The number of steps of the budget that each episode has taken.
     costs: Vec<u64>,
-}
-
-/// Returns the statement with which a worker begins to acknowledge a job, as far as the order of `places`
-/// shows. That is the first write after the handler, or an earlier statement of its transaction that also
-/// follows the handler. For example, of `SELECT finish_job(1)` and `COMMIT`, only the second counts as a
-/// write, but the first already locks the job.
-pub(crate) fn acknowledgment(places: &[Place]) -> Option<Place> {
-    let first_statement = |event: usize| {
-        let later = places[event..].iter().copied();
-        let places = Vec::from_iter(later.filter(|place| place.program == places[event].program));
-        let write = places
-            .iter()
-            .position(|place| place.kind == PlaceKind::Write)?;
-        let backward = places[..=write].iter().copied().rev();
-        backward.reduce(|first, earlier| {
-            if first.previous == Some(earlier.site) {
-                earlier
-            } else {
-                first
-            }
-        })
-    };
-    let events = (0..places.len()).filter(|at| places[*at].kind == PlaceKind::Event);
-    events.rev().find_map(first_statement)
 }
 
 impl Sweep {
@@ -214,7 +193,7 @@ impl Sweep {
         sweep
     }
 
-    /// Plans the faults of one kind that keep the [`acknowledgment`] at `place` from the server, and in
+    /// Plans the faults of one kind that keep the [acknowledgment](JobPath::start_of_acknowledgment) at `place` from the server, and in
     /// whose episodes a worker [starts late](AimedFault::has_late_rival).
     ///
     /// Some queues look for abandoned jobs only when a worker starts, and once in hundreds of polls. Late
@@ -297,6 +276,56 @@ impl Sweep {
         self.faults_of(part).extend(faults);
     }
 
+    /// Plans the faults of `kind` that only the `path` of a job suggests. An outage lasts for at most `longest`
+    /// microseconds.
+    ///
+    /// An outage keeps each [further change](JobPath::further_changes) of the job from the server. A pause or a
+    /// crash strikes a [periodic write](JobPath::periodic_writes) once more, just before the job stops waiting.
+    pub(crate) fn add_faults_on_path(&mut self, kind: FaultKind, path: &JobPath, longest: i64) {
+        let outage = Fault::new(
+            Injection::Outage(OutageForm::RESTART),
+            longest.min(SETTLING),
+        );
+        let changes = path
+            .further_changes
+            .iter()
+            .filter(|_| kind == FaultKind::Outage);
+        let outages =
+            changes.map(|place| AimedFault::new(Trigger::at(*place, Moment::Before), outage));
+        let repeated = Vec::from_iter(self.remaining.iter().filter_map(|aimed| {
+            let place = aimed.trigger.place()?;
+            let trigger = Trigger::At {
+                place,
+                moment: aimed.trigger.moment()?,
+                passes: path.periodic_writes.get(&place)? - 1,
+            };
+            let stops_worker = matches!(aimed.fault.injection, Injection::Pause | Injection::Crash);
+            stops_worker.then_some(AimedFault { trigger, ..*aimed })
+        }));
+        self.remaining.extend(outages);
+        // Near the end of the wait, the workers have the least time to replace a leader.
+        for aimed in repeated {
+            self.remaining.push_front(aimed);
+        }
+    }
+
+    /// Plans a crash just after the write at a [recovery point](super::recovery), unless it is a point already.
+    pub(crate) fn add_recovery_point(&mut self, place: Place, cause: Cause) {
+        if self.hit.contains(&place) || self.open_points().contains(&place) {
+            return;
+        }
+        self.causes.insert(place, cause);
+        let crash = Fault::new(Injection::Crash, 0);
+        let aimed = AimedFault::new(Trigger::at(place, Moment::After), crash);
+        self.faults_of(Part::Main).push_back(aimed);
+        self.prioritize();
+    }
+
+    /// Returns the fault that must precede `aimed`, if that strikes at a recovery point.
+    pub(crate) fn cause_of(&self, aimed: &AimedFault) -> Option<Cause> {
+        self.causes.get(&aimed.trigger.place()?).copied()
+    }
+
     fn faults_of(&mut self, part: Part) -> &mut VecDeque<AimedFault> {
         if part == self.part {
             &mut self.remaining
@@ -329,8 +358,8 @@ impl Sweep {
         self.prioritize();
     }
 
-    /// Puts the faults at the core points first. The other places of the path of a job follow, and periodic
-    /// maintenance comes last.
+    /// Puts the faults at the core points first. The recovery points and the other places of the path of a job
+    /// follow, and periodic maintenance comes last.
     fn prioritize(&mut self) {
         let path = &self.path;
         let mut faults = Vec::from(std::mem::take(&mut self.remaining));
@@ -338,7 +367,11 @@ impl Sweep {
             let is_maintenance = aimed.trigger.place().is_some_and(|place| {
                 place.is_work() && !path.core.is_empty() && !path.places.contains(&place)
             });
-            (!self.is_core(aimed), is_maintenance)
+            (
+                !self.is_core(aimed),
+                self.cause_of(aimed).is_none(),
+                is_maintenance,
+            )
         });
         self.remaining = faults.into();
     }
@@ -443,6 +476,13 @@ impl Sweep {
     /// Returns the number of faults that remain at the core points.
     pub(crate) fn core_episodes(&self) -> u64 {
         self.pending().filter(|aimed| self.is_core(aimed)).count() as u64
+    }
+
+    /// Returns the number of faults that remain at recovery points.
+    pub(crate) fn recovery_episodes(&self) -> u64 {
+        self.pending()
+            .filter_map(|aimed| self.cause_of(aimed))
+            .count() as u64
     }
 
     /// Returns the points at which some planned fault has not struck, although it may be possible.
@@ -570,28 +610,6 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgment_begins_with_the_first_statement_of_its_transaction_after_the_handler() {
-        use PlaceKind::{Event, Other, Read, Write};
-        let site = |places: &[(PlaceKind, Option<u64>)]| {
-            let places = (1..).zip(places).map(|(site, &(kind, previous))| Place {
-                program: 0,
-                site,
-                previous,
-                kind,
-            });
-            acknowledgment(&Vec::from_iter(places)).map(|place| place.site)
-        };
-        let [write, event, other] = [Write, Event, Other].map(|kind| (kind, None));
-        assert_eq!(site(&[write, event]), None);
-        assert_eq!(site(&[write, event, other, write, write]), Some(4));
-        assert_eq!(site(&[event, write, event, write, event]), Some(4));
-        assert_eq!(
-            site(&[other, event, (Read, Some(1)), other, (Write, Some(3))]),
-            Some(3)
-        );
-    }
-
-    #[test]
     fn the_last_write_before_the_handler_is_struck_first() {
         use PlaceKind::{Event, Write};
         let mut sweep = sweep_of(FaultKind::Crash, &[Write, Write, Write, Event, Write], true);
@@ -620,6 +638,7 @@ mod tests {
                 (Acknowledgment, places[4]),
             ],
             places: places[1..].to_vec(),
+            ..JobPath::default()
         });
         assert_eq!((sweep.core_episodes(), sweep.episodes()), (3, 5));
         sweep.record(Strike::Hit);
@@ -644,6 +663,7 @@ mod tests {
         sweep.follow(&JobPath {
             core: vec![(CorePoint::Claim, seen.all()[0])],
             places: seen.all().to_vec(),
+            ..JobPath::default()
         });
         assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 3]);
         assert_eq!(sweep.missing_core_points(), [CorePoint::Claim]);

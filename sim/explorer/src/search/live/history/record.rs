@@ -106,7 +106,7 @@ pub(crate) enum Record {
     },
     /// A worker has committed changes.
     Committed {
-        /// The [digest](Place::site) of its last statement, and that of the [one before](Place::previous).
+        /// The [digest](Place::site) of the statement that has committed, and that of the [one before](Place::previous).
         statement: Option<(u64, Option<u64>)>,
         /// Whether another worker had a statement under way or a transaction open.
         has_rival: bool,

@@ -51,7 +51,7 @@ impl InjectedFault {
     }
 }
 
-/// What became of the fault that was planned for an episode.
+/// The outcome of the last fault that was planned for an episode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Strike {
     /// No worker has reached the place of the fault.
@@ -164,6 +164,12 @@ impl Summary {
     /// Returns the faults of the latest episode.
     pub(crate) fn own_faults(&self) -> &[InjectedFault] {
         &self.faults[self.episode.earlier_faults..]
+    }
+
+    /// Returns the last two faults of the run, if they have struck in the same episode.
+    pub(crate) fn double_fault(&self) -> Option<&[InjectedFault; 2]> {
+        let pair = self.faults.last_chunk();
+        pair.filter(|[first, second]| first.episode == second.episode)
     }
 
     /// Returns the kind of the latest fault of the run.
@@ -304,8 +310,8 @@ impl Summary {
                 self.doubts.note_end(*worker);
             }
             Record::Reached { place, .. } => {
-                let mut faulty = self.plan().rules.iter().filter(|r| r.fault().is_some());
-                let is_aim = faulty.any(|rule| rule.trigger.place() == Some(*place));
+                let last = self.plan().faulty_rules().last();
+                let is_aim = last.is_some_and(|rule| rule.trigger.place() == Some(*place));
                 // This becomes `Hit` once the fault has been injected.
                 if is_aim && self.episode.strike == Strike::Unreached {
                     self.episode.strike = Strike::Impossible;
@@ -374,7 +380,9 @@ impl Summary {
     }
 
     fn note_fault(&mut self, injected: InjectedFault) {
-        self.episode.strike = Strike::Hit;
+        if self.own_faults().len() + 1 >= self.plan().faulty_rules().count() {
+            self.episode.strike = Strike::Hit;
+        }
         self.submission.has_met_fault = true;
         if injected.fault.kind() == FaultKind::Shutdown {
             // The worker may clean up something that the others need, such as a shared subscription.

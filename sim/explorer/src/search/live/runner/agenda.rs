@@ -2,7 +2,7 @@
 
 use crate::search::live::history::Summary;
 use crate::search::live::plan::{Action, Plan, Rule, Trigger};
-use crate::search::live::time::SECOND;
+use crate::search::live::time::{HOUR, SECOND};
 
 /// The time after which a worker that has ended, or a producer that has failed, starts again, as
 /// under a process manager.
@@ -10,6 +10,9 @@ pub(crate) const RESTART_DELAY: i64 = SECOND;
 
 /// The longest time for which a rule waits for a [statement](Trigger::DuringStatement), in microseconds.
 const STATEMENT_PATIENCE: i64 = 10 * SECOND;
+
+/// The longest time for which a rule waits for a [poll](Trigger::Poll), in microseconds.
+const POLL_PATIENCE: i64 = HOUR;
 
 /// The rules that have not fired yet. A method that takes `can_add_job` must be told whether the producer
 /// is ready for a job.
@@ -46,12 +49,17 @@ impl Agenda {
     }
 
     /// Iterates over the rules whose actions can be performed now, each with its position. Of those that
-    /// add a job, that is at most the first.
+    /// add a job, that is at most the first, and likewise for those that inject a fault.
     pub(crate) fn armed(&self, can_add_job: bool) -> impl Iterator<Item = (usize, &Rule)> {
         let next_job = self.rules.iter().position(Rule::adds_job);
         let next_job = next_job.filter(|_| can_add_job);
+        let next_fault = self.rules.iter().position(|rule| rule.fault().is_some());
         let rules = self.rules.iter().enumerate();
-        rules.filter(move |(at, rule)| !rule.adds_job() || Some(*at) == next_job)
+        rules.filter(move |(at, rule)| match rule.action {
+            Action::AddJob => Some(*at) == next_job,
+            Action::Inject(_) => Some(*at) == next_fault,
+            _ => true,
+        })
     }
 
     /// Returns the position of the first [armed](Self::armed) rule that `is_wanted` accepts.
@@ -89,6 +97,7 @@ impl Agenda {
             Trigger::WithPreviousJob => Some(episode.last_arrival),
             Trigger::AfterPreviousJob(micros) => Some(episode.last_arrival + micros),
             Trigger::DuringStatement(_) => Some(episode.last_arrival + STATEMENT_PATIENCE),
+            Trigger::Poll { .. } => Some(episode.since + POLL_PATIENCE),
             Trigger::JobsAdded => has_added_jobs.then_some(episode.last_arrival),
             Trigger::JobWaiting(micros) => {
                 (episode.unmet.is_some() || !has_added_jobs).then_some(episode.since + micros)

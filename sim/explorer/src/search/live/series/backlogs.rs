@@ -4,8 +4,9 @@ use rowlock_model::work::{self, Allowance};
 
 use super::state::{Halt, SeriesRun};
 use crate::search::live::catalog::backlog::{
-    Backlog, BacklogFacts, batch_caveat, gap_note, test_further_backlogs,
+    Backlog, BacklogFacts, gap_note, test_further_backlogs,
 };
+use crate::search::live::catalog::generator::Load;
 use crate::search::live::judge::{Judgment, Unknown};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::SHORT_SETTLING;
@@ -23,6 +24,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let Some(first) = self.run_backlog(Backlog::First, steps, SHORT_SETTLING)? else {
             return Ok(());
         };
+        self.profile.accepts_old_jobs.set(true);
         // Jobs can outlast a lease only if they take time.
         if !self.judge.tally.places.has_lead_ins() {
             return Ok(());
@@ -34,7 +36,6 @@ impl<R: Runner> SeriesRun<'_, R> {
         let mut run =
             |backlog| self.run_backlog(backlog, end.saturating_sub(work::spent()), settling);
         let notes = test_further_backlogs(&first, &mut run)?;
-        self.gaps.backlog_notes.extend(batch_caveat(&notes));
         self.gaps.backlog_notes.extend(notes);
         Ok(())
     }
@@ -50,7 +51,7 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
     /// steps. The workers keep running for `settling` microseconds after the last job. If the episode
     /// cannot be judged, this returns `None`, and leaves a note with the reason.
-    fn run_backlog(
+    pub(super) fn run_backlog(
         &mut self,
         backlog: Backlog,
         steps: u64,
@@ -60,6 +61,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let age = plan.advance();
         let counts_before = self.judge.tally.counts.clone();
         self.runner.forget();
+        let start = work::spent();
         let allowance = Allowance::part(steps);
         let judgment = self.rerun(&[plan])?;
         drop(allowance);
@@ -85,10 +87,18 @@ impl<R: Runner> SeriesRun<'_, R> {
         } else if gap.is_none() {
             tally.count_episode(None);
         }
+        self.is_open = gap.is_none() && !matches!(backlog, Backlog::Measurement(_));
         if let Some(reason) = gap {
-            let note = gap_note(backlog, &reason, age, &tally.places);
-            self.gaps.backlog_notes.push(note);
+            // A pass does not depend on a drawn backlog, so it matters only if it may have shown a bug.
+            if !matches!(backlog, Backlog::Drawn(_)) || matches!(reason, Unknown::Discarded(_)) {
+                let note = gap_note(backlog, &reason, age, &tally.places);
+                self.gaps.backlog_notes.push(note);
+            }
             return Ok(None);
+        }
+        if let (Backlog::Exact(jobs), None) = (backlog, self.profile.load.get()) {
+            let steps = work::spent() - start;
+            self.profile.load.set(Some(Load { jobs, steps }));
         }
         let mut facts = BacklogFacts::of(self.judge.history());
         if let Some(habits) = self.profile.habits.get() {

@@ -2,7 +2,8 @@
 //!
 //! * `state` has what the other parts share.
 //! * `runs` begins runs, plays episodes, and makes the control runs that the judge asks for.
-//! * `sequence` lists the episodes of a series. `solos` and `backlogs` add those that depend on earlier results.
+//! * `sequence` lists the episodes of a series. `generated` plays the runs that the generator chooses.
+//! * `solos`, `backlogs` and `attempts` add the episodes that depend on earlier results.
 //! * `delay` measures how long a delay must be to repeat a job.
 //! * `excuses` repeats a run without its faults, and `horizons` looks for a late repetition with exact timers.
 //! * `failures` finds out what becomes of a job whose handler fails.
@@ -10,11 +11,13 @@
 //! * `examples` keeps a passing run for each row of the table.
 //! * `profile` passes the places from the first series to the later ones.
 
+mod attempts;
 mod backlogs;
 mod delay;
 mod examples;
 mod excuses;
 mod failures;
+mod generated;
 mod horizons;
 mod profile;
 mod runs;

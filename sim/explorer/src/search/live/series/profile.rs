@@ -8,10 +8,14 @@ use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 
 use super::examples::{Example, Examples};
+use crate::search::live::catalog::backlog::BATCH_MAX;
+use crate::search::live::catalog::generator::{Burst, Generator, Load, Workload};
 use crate::search::live::catalog::job_path::JobPath;
+use crate::search::live::catalog::recovery::Recoveries;
 use crate::search::live::catalog::sweep::Sweep;
 use crate::search::live::history::{Horizon, JobState};
 use crate::search::live::judge::Places;
+use crate::search::live::plan::Order;
 use crate::search::live::time::SECOND;
 
 /// What the first episodes of a check have shown about workers that get jobs from a producer.
@@ -24,6 +28,14 @@ pub(super) struct Habits {
     pub(super) path: JobPath,
     /// The number of steps that the idle workers take when all their timers fire.
     pub(super) idle_round: usize,
+    /// The digests of the workers' [polls](crate::search::live::catalog::polls).
+    pub(super) polls: Vec<u64>,
+    /// See [`Roster::can_commit_late`](crate::search::live::roster::Roster::can_commit_late).
+    pub(super) can_commit_late: bool,
+    /// The number of steps of the budget that the start of the workers and their first job have taken.
+    pub(super) start_steps: u64,
+    /// The number of steps of the budget that their second job has taken.
+    pub(super) job_steps: u64,
 }
 
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
@@ -37,9 +49,16 @@ pub struct WorkerProfile {
     pub(super) habits: OnceCell<Habits>,
     /// The sweep of each kind of fault, as the last series of that kind has left it.
     pub(super) sweeps: RefCell<BTreeMap<FaultKind, Sweep>>,
-    /// Whether the workers have competed for jobs without a fault: in a [hold](crate::search::live::catalog::Catalog::hold)
-    /// at each place of the path, and in the [races](crate::search::live::catalog::Catalog::race).
-    pub(super) has_competition: Cell<bool>,
+    /// The writes that occur with and without a fault.
+    pub(super) recoveries: RefCell<Recoveries>,
+    /// The generated runs that have finished.
+    pub(super) generator: RefCell<Generator>,
+    /// See [`Workload::accepts_old_jobs`].
+    pub(super) accepts_old_jobs: Cell<bool>,
+    /// See [`Workload::load`].
+    pub(super) load: Cell<Option<Load>>,
+    /// Whether the workers have had a [hold](crate::search::live::catalog::Catalog::hold) at each place of the path.
+    pub(super) has_holds: Cell<bool>,
     /// Whether a series has measured, or has tried to measure, the delay that repeats a job.
     pub(super) has_measured_delay: Cell<bool>,
     /// The runs that can illustrate the rows of the table. No series depends on them.
@@ -57,6 +76,8 @@ pub struct WorkerProfile {
 pub struct Remainder {
     /// The number of episodes that remain at the claim, the handler and the acknowledgment of a job.
     pub core_episodes: u64,
+    /// The number of episodes that remain at recovery points.
+    pub recovery_episodes: u64,
     /// The number of episodes that remain at all points.
     pub episodes: u64,
     /// The number of episodes that the sweep has had.
@@ -72,6 +93,7 @@ impl WorkerProfile {
         let sweep = sweeps.get(&kind)?;
         Some(Remainder {
             core_episodes: sweep.core_episodes(),
+            recovery_episodes: sweep.recovery_episodes(),
             episodes: sweep.episodes(),
             played: sweep.played(),
             steps_per_episode: sweep.steps_per_episode(),
@@ -86,7 +108,13 @@ impl WorkerProfile {
         let mut sweeps = copy.sweeps.into_inner();
         let sweep = fault.and_then(|kind| sweeps.remove_entry(&kind));
         self.sweeps.get_mut().extend(sweep);
-        *self.has_competition.get_mut() |= copy.has_competition.get();
+        self.recoveries
+            .get_mut()
+            .merge(copy.recoveries.into_inner());
+        self.generator.get_mut().merge(copy.generator.into_inner());
+        *self.accepts_old_jobs.get_mut() |= copy.accepts_old_jobs.get();
+        self.load.set(self.load.get().or(copy.load.get()));
+        *self.has_holds.get_mut() |= copy.has_holds.get();
         *self.has_measured_delay.get_mut() |= copy.has_measured_delay.get();
         self.examples.get_mut().add(copy.examples.into_inner());
         self.habits = copy.habits;
@@ -126,6 +154,104 @@ impl WorkerProfile {
         known.extend(states.iter().cloned());
     }
 
+    /// Adds the recovery points that the series have revealed so far to the sweep of crashes, if that has begun.
+    /// The series without a fault should have run, since the workers' routine writes are no recovery points.
+    pub fn plan_recovery_points(&mut self) {
+        if let Some(sweep) = self.sweeps.get_mut().get_mut(&FaultKind::Crash) {
+            for (place, cause) in self.recoveries.get_mut().points() {
+                sweep.add_recovery_point(place, cause);
+            }
+        }
+    }
+
+    /// Estimates the least number of [steps](rowlock_model::work) that a series needs for its [first
+    /// runs](super::Extent::FirstRuns) with this kind of `fault`. Returns `None` if it would have no such run.
+    pub fn steps_of_first_runs(&self, fault: Option<FaultKind>) -> Option<u64> {
+        let habits = self.habits.get()?;
+        let Some(kind) = fault else {
+            return Some(2 * habits.start_steps + 4 * habits.job_steps);
+        };
+        if kind == FaultKind::Delay && habits.can_commit_late {
+            return Some(
+                habits.start_steps + 2 * habits.polls.len().max(2) as u64 * habits.job_steps,
+            );
+        }
+        let recovery = self.remainder(kind)?.steps_per_episode;
+        Some(self.load.get()?.steps + recovery)
+    }
+
+    /// Returns the facts that the generator needs.
+    pub(super) fn workload(&self) -> Workload {
+        let Some(habits) = self.habits.get() else {
+            return Workload::default();
+        };
+        Workload {
+            path: habits.path.clone(),
+            polls: habits.polls.clone(),
+            job_steps: habits.job_steps,
+            accepts_old_jobs: self.accepts_old_jobs.get(),
+            load: self.load.get(),
+        }
+    }
+
+    /// Returns whether the workers have competed for jobs without a fault, both in holds and in races.
+    fn has_competition(&self) -> bool {
+        let generator = self.generator.borrow();
+        self.has_holds.get()
+            && generator.has_run(|run| run.order == Order::Racing && run.fault.is_none())
+    }
+
+    /// Returns a warning if the workers take jobs in batches, and a full batch was too large, or was not tried with
+    /// all `kinds` of faults.
+    pub fn batch_note(&self, kinds: &[FaultKind]) -> Option<Note> {
+        let load = self.load.get()?;
+        let generator = self.generator.borrow();
+        let was_tried = |kind: &&FaultKind| {
+            generator.has_run(|run| {
+                run.burst == Burst::Full && run.fault == Some(**kind) && !run.has_overlap
+            })
+        };
+        let missing = Vec::from_iter(
+            kinds
+                .iter()
+                .filter(|kind| !was_tried(kind))
+                .map(|kind| kind.name()),
+        );
+        let text = if missing.len() == kinds.len() {
+            format!("batches were tried only without a fault, and with at most {BATCH_MAX} jobs")
+        } else if !missing.is_empty() {
+            format!(
+                "the budget was too small for a full batch with `{}`",
+                missing.join(",")
+            )
+        } else if load.jobs == BATCH_MAX {
+            format!("batches were tried with at most {BATCH_MAX} jobs")
+        } else {
+            return None;
+        };
+        Some(Note::coverage(text).under_row(None))
+    }
+
+    /// Returns a note if no run has had an extra worker although the check `may_add_worker`, or none has had
+    /// overlapping commits although the check `allows_delay`.
+    pub fn workload_note(&self, may_add_worker: bool, allows_delay: bool) -> Option<Note> {
+        let habits = self.habits.get()?;
+        let generator = self.generator.borrow();
+        let mut missing = Vec::new();
+        if may_add_worker && !generator.has_run(|run| run.has_extra_worker) {
+            missing.push("a third worker");
+        }
+        if allows_delay && !generator.has_run(|run| run.has_overlap) {
+            missing.push(if habits.can_commit_late {
+                "jobs whose commits overlap"
+            } else {
+                "jobs whose commits overlap, which Rowlock can add only with SQL that has one transaction"
+            });
+        }
+        let text = format!("no run had {}", missing.join(", or "));
+        (!missing.is_empty()).then(|| Note::coverage(text).in_background())
+    }
+
     /// Returns a run that has passed with the result of `row`. There is none for a row that is violated or
     /// unknown, nor if the jobs come from the setup.
     pub fn example(&self, row: &FaultRow) -> Option<Example> {
@@ -145,7 +271,7 @@ impl WorkerProfile {
             let text = match (row.fault, sweep.map(Sweep::missing_core_points)) {
                 _ if !needs_core_points => continue,
                 _ if !has_path => "no job was followed from its claim to its end".to_owned(),
-                (None, _) if !self.has_competition.get() => {
+                (None, _) if !self.has_competition() => {
                     "not all runs in which the workers compete for jobs were tried".to_owned()
                 }
                 (Some(kind), Some(missing)) if !missing.is_empty() => {

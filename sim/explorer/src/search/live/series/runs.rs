@@ -95,7 +95,9 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// Runs the next episode of the series, and counts it in the row of its fault.
     pub(super) fn play(&mut self, mut plan: Plan) -> Result<(), Halt> {
         // A race looks only for a repeated job, which counts even after timers that were too late.
-        let is_spoiled = self.judge.exceeds_bounds() && plan.order != Order::Racing;
+        let is_race = plan.order == Order::Racing && plan.fault().is_none();
+        let is_spoiled =
+            self.judge.exceeds_bounds() && !(is_race && self.judge.roster().has_contract);
         if !self.is_open || !self.has_producer() || is_spoiled || plan.begins_run() {
             self.test_workers_alone()?;
             self.runner.forget();
@@ -126,6 +128,12 @@ impl<R: Runner> SeriesRun<'_, R> {
         }
         if matches!(judgment, Judgment::Passed) {
             self.offer_example();
+            // The other orders provoke conflicts, whose handling can share its writes with a recovery.
+            if self.judge.summary().faults.is_empty() && plan.order == Order::Orderly {
+                let entries = self.judge.history().last_episodes(1);
+                let mut recoveries = self.profile.recoveries.borrow_mut();
+                recoveries.add_routine(entries, self.judge.roster());
+            }
         }
         let result = self.resolve(judgment);
         if is_longest && matches!(result, Ok(()) | Err(Halt::Unknown(Unknown::OutOfBudget))) {

@@ -40,6 +40,7 @@ impl SavedEpisodes {
         SavedEpisodes {
             seed: series.seed,
             series: series.number,
+            has_extra_worker: series.has_extra_worker,
             found_in: 0,
             run: summary.number,
             needs_fault: false,
@@ -60,6 +61,7 @@ impl SavedEpisodes {
             seed: self.seed,
             number: self.series,
             fault: self.plans.iter().find_map(Plan::fault).map(Fault::kind),
+            has_extra_worker: self.has_extra_worker,
             extent: Extent::Random,
             steps: 0,
             core_steps: 0,

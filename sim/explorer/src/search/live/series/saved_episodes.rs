@@ -10,6 +10,9 @@ use crate::search::live::plan::Plan;
 pub struct SavedEpisodes {
     pub(super) seed: u64,
     pub(super) series: u32,
+    /// See [`Series::has_extra_worker`](super::Series::has_extra_worker).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_extra_worker: bool,
     /// The number of the episode in which the violation was first found.
     pub(super) found_in: u64,
     /// The number of the run, which determines the clock and the random numbers of the programs.

@@ -4,21 +4,17 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::work;
 
 use super::profile::Habits;
-use super::state::{Extent, Halt, Series, SeriesRun};
+use super::state::{Extent, Halt, SeriesRun};
+use crate::search::live::catalog::generator::Start;
 use crate::search::live::catalog::job_path::JobPath;
-use crate::search::live::catalog::sweep::{self, BATCH_JOBS, Part, Sweep};
+use crate::search::live::catalog::polls::polls;
+use crate::search::live::catalog::recovery::Cause;
+use crate::search::live::catalog::sweep::{BATCH_JOBS, Part, Sweep};
+use crate::search::live::history::Strike;
 use crate::search::live::judge::{Places, Unknown};
-use crate::search::live::plan::Place;
+use crate::search::live::plan::{Place, Plan};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::{FINAL_SETTLING, SETTLING, max_length};
-
-/// The number of episodes that a series draws at random. The workers then start from the setup again,
-/// which keeps counterexamples short.
-const RANDOM_EPISODES: u32 = 20;
-
-/// The number of [steps](work) that the long wait at the end of a series may use even if that is more
-/// than half of the steps of the series.
-const FINAL_STEPS_MIN: u64 = 1_000;
 
 /// The approximate number of times that the timers of idle workers fire in a simulated day.
 const ROUNDS_PER_DAY: u64 = 40;
@@ -40,7 +36,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         let result = self.play_all();
         if self.series.is_sweep() && matches!(result, Err(Halt::Unknown(Unknown::OutOfBudget))) {
             self.note_missing_solos();
-            if self.series.fault.is_none() && self.judge.roster().has_contract {
+            let generator = self.profile.generator.borrow();
+            let has_backlogs = generator.has_run(|run| run.start == Start::OnBacklog);
+            if self.series.fault.is_none() && self.judge.roster().has_contract && !has_backlogs {
                 self.note_missing_backlogs();
             }
         }
@@ -60,10 +58,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         let series = self.series;
         let end = work::spent().saturating_add(series.steps);
         let is_first = series.is_sweep() && series.fault.is_none();
-        let has_contract = self.judge.roster().has_contract;
         if self.has_producer() {
-            // The holds need workers that have just started, so they take the place of the first job.
-            self.warm_up(!is_first)?;
+            // Holds and generated runs begin with workers that have just started, and so still poll together.
+            self.warm_up(series.is_sweep() && !is_first)?;
         } else {
             self.play_faultless(0, FINAL_SETTLING)?;
             self.catalog.runs_once = self.runner.have_all_exited();
@@ -74,35 +71,13 @@ impl<R: Runner> SeriesRun<'_, R> {
         if let Some(kind) = series.fault.filter(|_| series.is_sweep()) {
             return self.continue_sweep(kind, end);
         }
-        let mut end = end;
-        let mut has_held_workers = false;
         if is_first && self.has_producer() {
-            let before = work::spent();
-            has_held_workers = self.hold_workers()?;
-            end = end.saturating_add(work::spent() - before);
+            let has_holds = self.hold_workers()?;
+            self.profile.has_holds.set(has_holds);
             let plan = self.catalog.batch();
             self.play(plan)?;
         }
-        for _ in (0..RANDOM_EPISODES).take_while(|_| work::spent() < end) {
-            let plan = self
-                .catalog
-                .random(series.fault, self.judge.tally.places.all());
-            self.play(plan)?;
-        }
-        if series.fault.is_none() && has_contract {
-            self.race_for_jobs(series.steps / 2)?;
-        }
-        if has_held_workers {
-            self.profile.has_competition.set(true);
-        }
-        if self.has_producer() {
-            self.play_longest()?;
-        }
-        self.test_workers_alone()?;
-        if is_first && has_contract {
-            self.test_backlogs()?;
-        }
-        Ok(())
+        self.play_generated_runs()
     }
 
     fn play_faultless(&mut self, jobs: usize, settling: i64) -> Result<(), Halt> {
@@ -113,6 +88,7 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// Finds the habits of the workers, unless an earlier series has. They handle a first job in any case if
     /// `needs_job` is true.
     fn warm_up(&mut self, needs_job: bool) -> Result<(), Halt> {
+        let start = work::spent();
         if needs_job || self.profile.habits.get().is_none() {
             let plan = self.catalog.orderly(1);
             self.play(plan)?;
@@ -120,7 +96,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let habits = match self.profile.habits.get() {
             Some(habits) => habits,
             None => {
-                let habits = self.find_habits()?;
+                let habits = self.find_habits(work::spent() - start)?;
                 self.profile.habits.get_or_init(|| habits)
             }
         };
@@ -131,11 +107,14 @@ impl<R: Runner> SeriesRun<'_, R> {
         Ok(())
     }
 
-    fn find_habits(&mut self) -> Result<Habits, Halt> {
+    /// Finds the habits of workers whose start and first job have taken `start_steps` steps.
+    fn find_habits(&mut self, start_steps: u64) -> Result<Habits, Halt> {
         // A later fault cannot hit a statement or event that occurs only at startup.
         self.judge.tally.places = Places::default();
         // A worker may send one statement for a single job, and another for a batch.
+        let before = work::spent();
         self.play_faultless(1, 0)?;
+        let job_steps = work::spent() - before;
         self.play_faultless(BATCH_JOBS, SETTLING)?;
         let history = self.judge.history();
         Ok(Habits {
@@ -143,6 +122,10 @@ impl<R: Runner> SeriesRun<'_, R> {
             handlers: self.judge.tally.handlers.clone(),
             path: JobPath::of(history.last_episodes(2)),
             idle_round: history.last_round(),
+            polls: polls(history.last_episodes(2)),
+            can_commit_late: self.judge.roster().can_commit_late,
+            start_steps,
+            job_steps,
         })
     }
 
@@ -172,36 +155,11 @@ impl<R: Runner> SeriesRun<'_, R> {
         Ok(self.is_open)
     }
 
-    /// Plays the episode that adds one job, and then lets the workers run for more than a day.
-    fn play_longest(&mut self) -> Result<(), Halt> {
-        let series = self.series;
-        let mut plan = self.catalog.settling_for(1, FINAL_SETTLING);
-        plan.settling.ends_at_repetition = series.is_sweep();
-        // A whole day of a busy worker would leave no steps for the later kinds of faults.
-        plan.settling.steps_max = series.fault.map(|_| self.longest_steps_max());
-        self.play(plan)
-    }
-
-    /// Spends `steps` on [races](crate::search::live::catalog::Catalog::race).
-    fn race_for_jobs(&mut self, steps: u64) -> Result<(), Halt> {
-        let end = work::spent().saturating_add(steps);
-        for number in (0..4 * RANDOM_EPISODES).take_while(|_| work::spent() < end) {
-            // Only a repeated job counts once timers were later than the bounds allow, so the first half
-            // of the episodes stays within them.
-            let is_strict = number < 2 * RANDOM_EPISODES && work::spent() < end - steps / 2;
-            let plan = self.catalog.race(is_strict);
-            self.play(plan)?;
-        }
-        Ok(())
-    }
-
     /// Begins or continues the sweep of `kind`, and keeps what remains of it for a later series.
     fn continue_sweep(&mut self, kind: FaultKind, end: u64) -> Result<(), Halt> {
         let earlier = self.profile.sweeps.borrow_mut().remove(&kind);
         let mut sweep = earlier.unwrap_or_else(|| self.plan_sweep(kind));
         let result = self.play_sweep(&mut sweep, kind, end);
-        let row = self.judge.tally.faults.row(Some(kind));
-        (row.points_hit, row.points) = sweep.coverage();
         self.profile.sweeps.borrow_mut().insert(kind, sweep);
         result?;
         self.test_workers_alone()
@@ -217,6 +175,7 @@ impl<R: Runner> SeriesRun<'_, R> {
                 sweep.add_late_starts(kind, place, bounds);
             }
             sweep.add_failing_queries(kind, places);
+            sweep.add_faults_on_path(kind, &habits.path, max_length(kind, bounds));
             let is_in_child = self.runner.has_child_event();
             sweep.add_handler_faults(kind, &habits.path, max_length(kind, bounds), is_in_child);
             sweep.follow(&habits.path);
@@ -232,6 +191,10 @@ impl<R: Runner> SeriesRun<'_, R> {
             others: end,
         };
         sweep.select(Part::Main);
+        if self.series.extent == Extent::RecoveryPoints {
+            self.sweep(sweep, kind, ends)?;
+            return self.test_liveness(false);
+        }
         // A series that continues a sweep begins with the core points, which may all be in later parts.
         if sweep.played() == 0
             || sweep.core_episodes() == 0
@@ -272,7 +235,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         match sweep.upcoming() {
             None => false,
             Some(_) if !has_struck => true,
-            Some(aimed) if sweep.is_core(&aimed) => spent < ends.core,
+            Some(aimed) if sweep.is_core(&aimed) || sweep.cause_of(&aimed).is_some() => {
+                spent < ends.core
+            }
             // Other points must leave steps for the core points of later parts, and for the longest episode, since
             // any excess is missing from the last kinds of faults. However, a sweep that can finish with half its
             // share again may take that from the steps of its core points, because a later series would start the workers and wait for a day again.
@@ -291,14 +256,6 @@ impl<R: Runner> SeriesRun<'_, R> {
         }
     }
 
-    /// Returns the number of steps after which the wait of the [longest episode](Self::play_longest) is cut short.
-    fn longest_steps_max(&self) -> u64 {
-        let Series {
-            steps, core_steps, ..
-        } = self.series;
-        FINAL_STEPS_MIN.clamp(steps / 2, steps.max(core_steps))
-    }
-
     /// Estimates the steps of the [longest episode](Self::play_longest) after the faults of a sweep.
     fn longest_estimate(&self) -> u64 {
         let idle_round = self.profile.habits.get().map_or(0, |it| it.idle_round);
@@ -310,8 +267,29 @@ impl<R: Runner> SeriesRun<'_, R> {
     /// that can [start late](Sweep::add_late_starts).
     fn place_for_late_start(&self) -> Option<Place> {
         let roster = self.judge.roster();
-        let place = sweep::acknowledgment(self.profile.habits.get()?.places.all())?;
+        let place = self.profile.habits.get()?.path.start_of_acknowledgment?;
         (roster.has_contract && roster.instances(place.program).count() > 1).then_some(place)
+    }
+
+    /// Plays the episode `plan` of a sweep. If it has only one fault, `cause` describes it, and the writes with which
+    /// the workers recover may become recovery points. Only the contract tells which jobs were open at each write.
+    fn play_point(&mut self, plan: Plan, cause: Option<Cause>) -> Result<(), Halt> {
+        let start = work::spent();
+        match self.play(plan) {
+            Err(Halt::Failed(failure)) => return self.allow_for_limited_attempts(failure),
+            result => result?,
+        }
+        let roster = self.judge.roster();
+        if let Some(cause) = cause
+            && self.strike == Strike::Hit
+            && roster.has_contract
+            && roster.has_producer()
+        {
+            let entries = self.judge.history().last_episodes(1);
+            let mut recoveries = self.profile.recoveries.borrow_mut();
+            recoveries.add_episode(entries, roster, cause, work::spent() - start);
+        }
+        Ok(())
     }
 
     /// Injects the faults in the selected part of `sweep`, which are of `kind`, for as long as it has the steps.
@@ -319,14 +297,19 @@ impl<R: Runner> SeriesRun<'_, R> {
         while self.may_begin(sweep, kind, ends)
             && let Some(aimed) = sweep.upcoming()
         {
-            let mut plan = self.catalog.faulty(sweep.jobs_for(aimed), aimed);
+            let jobs = sweep.jobs_for(aimed);
+            let cause = sweep.cause_of(&aimed);
+            let mut plan = match cause {
+                Some(cause) => self.catalog.after_fault(cause, aimed),
+                None => self.catalog.faulty(jobs, aimed),
+            };
             plan.cost_max = self.series.episode_steps;
             let has_late_start = plan.has_late_start();
             let start = work::spent();
             let mut result = if aimed.fault.fails_handler() {
                 self.play_failures(aimed)
             } else {
-                self.play(plan)
+                self.play_point(plan, cause.is_none().then_some(Cause { aimed, jobs }))
             };
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.strike);

@@ -14,8 +14,8 @@ use crate::search::live::judge::{Finding, Judge, Unknown};
 use crate::search::live::runner::Runner;
 use crate::search::live::sampler::Sampler;
 
-/// An independent part of a check of programs. It is a sequence of random
-/// *episodes*, each of which consists of a few jobs and at most one fault.
+/// An independent part of a check of programs. It is a sequence of *episodes*, each of which consists of some
+/// jobs and usually at most one fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Series {
     /// The seed of the check.
@@ -25,6 +25,8 @@ pub struct Series {
     pub number: u32,
     /// The kind of all faults of the series, or `None` for a series without faults.
     pub fault: Option<FaultKind>,
+    /// Whether the series has one more worker than the search. The caller adds that worker to the explorer.
+    pub has_extra_worker: bool,
     /// Which episodes the series has.
     pub extent: Extent,
     /// The number of [steps](rowlock_model::work) after which the series comes to its end. The episode that
@@ -60,14 +62,22 @@ pub enum Extent {
     /// The faults at all writes and events that earlier series have left. Without a fault, the series has the
     /// holds, some random episodes, the races and the backlogs.
     AllPoints,
-    /// Random episodes.
+    /// The crashes at the *recovery points*, which are the writes that occur only after a fault. They must have
+    /// been [planned](WorkerProfile::plan_recovery_points), and may use the series' `core_steps`.
+    RecoveryPoints,
+    /// The runs with which the generator begins for this kind of fault, such as one with a full batch.
+    FirstRuns,
+    /// The first runs that earlier series have left, and one run with parameters that the generator draws.
     Random,
 }
 
 impl Series {
     /// Returns whether the series aims at each point in turn.
     pub fn is_sweep(self) -> bool {
-        matches!(self.extent, Extent::CorePoints | Extent::AllPoints)
+        matches!(
+            self.extent,
+            Extent::CorePoints | Extent::AllPoints | Extent::RecoveryPoints
+        )
     }
 }
 
@@ -160,6 +170,14 @@ impl<'a, R: Runner> SeriesRun<'a, R> {
             strike: Strike::default(),
             has_tried_other_victim: false,
         }
+    }
+
+    /// Returns whether the series is part of a sweep whose faults have struck at all its points.
+    pub(crate) fn has_covered_all_points(&self) -> bool {
+        let sweeps = self.profile.sweeps.borrow();
+        let sweep = self.series.fault.and_then(|kind| sweeps.get(&kind));
+        let coverage = sweep.map(|sweep| sweep.coverage());
+        self.series.is_sweep() && coverage.is_some_and(|(hit, all)| hit == all)
     }
 
     pub(super) fn has_producer(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_model::client_action::{ClientAction, Release};
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
-use super::state::{Delay, Episode, Stop, Target};
+use super::state::{Delay, Episode, Stop, Target, late_job_step};
 use crate::search::live::history::Record;
 use crate::search::live::plan::{Fault, Injection, Trigger, Victim, Wakener};
 use crate::search::live::time::MILLISECOND;
@@ -24,6 +24,7 @@ impl Episode<'_> {
                     && self.release_step(target, Release::Kill).is_some()
             }
             Injection::SlowReply => self.hold_step(worker).is_some(),
+            Injection::LateCommit => self.late_job_step().is_some(),
             Injection::SlowStatement | Injection::Drop(_) => target
                 .connection
                 .is_some_and(|at| self.global.is_connected(at)),
@@ -104,6 +105,10 @@ impl Episode<'_> {
             Injection::Shutdown => self.begin_shutdown(index, worker),
             Injection::Error => self.fail_handler(target, Release::Fail),
             Injection::HandlerCrash => self.fail_handler(target, Release::Kill),
+            Injection::LateCommit => {
+                self.run.late_job = Some(self.summary().jobs + 1);
+                self.late_job_step().map_or(Ok(()), |step| self.apply(step))
+            }
             Injection::Pause | Injection::SlowReply | Injection::SlowStatement => {
                 self.delay = Some(Delay {
                     index,
@@ -177,6 +182,24 @@ impl Episode<'_> {
             self.global.config.exempt_events.push(Arc::clone(line));
             self.global.exempt_job(*worker, Arc::clone(line));
         }
+    }
+
+    fn late_job_step(&self) -> Option<Choice> {
+        late_job_step(self.global, self.run.producer?)
+    }
+
+    /// Ends a [late commit](Injection::LateCommit), and returns whether a job was waiting for that.
+    pub(super) fn release_commit(&mut self) -> Result<bool, Stop> {
+        let is_release = |action: &ClientAction| matches!(action, ClientAction::ReleaseCommit(_));
+        let producer = self.run.producer;
+        let Some(step) = producer.and_then(|at| self.global.local_step(at, is_release)) else {
+            return Ok(false);
+        };
+        let mut faults = self.summary().faults.iter();
+        if let Some(index) = faults.rposition(|it| it.fault.injection == Injection::LateCommit) {
+            self.record(Record::FaultEnded(index));
+        }
+        self.apply(step).map(|()| true)
     }
 
     /// Holds back the reply to the next statement of a worker, if that is possible.

@@ -29,7 +29,7 @@ use rowlock_model::verdict::Violation;
 use rowlock_model::work;
 
 use self::episode::Grace;
-use self::state::{Episode, Run, Stop, entry, job_step};
+use self::state::{Episode, Run, Stop, entry, job_step, late_job_step};
 pub(crate) use self::statements::Statements;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
@@ -108,6 +108,9 @@ impl<'a> Simulator<'a> {
         Roster {
             workers,
             producer: self.producer.map(|at| Arc::clone(&actors[at].name)),
+            can_commit_late: self
+                .producer
+                .is_some_and(|at| late_job_step(global, at).is_some()),
             has_contract: global.has_contract(),
         }
     }

@@ -49,8 +49,10 @@ impl Episode<'_> {
         self.record_process(worker, choice)?;
         self.record_statement(worker, has_written);
         if has_written {
+            // The worker may have used another connection while this statement was interrupted.
+            let connection = self.global.effects.session.map(usize::from);
             self.record(Record::Committed {
-                statement: self.last_statements.get(&worker).copied(),
+                statement: connection.and_then(|at| self.last_statements.get(&at).copied()),
                 has_rival,
             });
             self.may_end_delay(worker, Wakener::Write, 1);
@@ -202,8 +204,13 @@ impl Episode<'_> {
     fn writer(&self, connection: usize) -> Writer {
         let db = &self.global.db;
         let session = self.global.server_id(connection);
-        match usize::from(self.global.state.connections[connection].process) {
-            process if self.run.producer == Some(process) => Writer::Producer(self.summary().jobs),
+        let owner = &self.global.state.connections[connection];
+        match usize::from(owner.process) {
+            process if self.run.producer == Some(process) => {
+                // A late job has the producer's second session, and a later job has begun meanwhile.
+                let late_job = self.run.late_job.filter(|_| owner.local > 0);
+                Writer::Producer(late_job.unwrap_or(self.summary().jobs))
+            }
             _ if db.held_resources(session).len() > db.has_transaction(session).into() => {
                 Writer::Locking
             }

@@ -53,7 +53,7 @@ impl Episode<'_> {
             let (rule, target) = self.postponed.remove(0);
             return self.perform(rule, Some(target)).map(|_| true);
         }
-        if self.begin_due_stage()? {
+        if self.release_commit()? || self.begin_due_stage()? {
             return Ok(true);
         }
         let mut has_effect = false;
@@ -97,10 +97,18 @@ impl Episode<'_> {
     pub(super) fn rule_at(&mut self, target: Target, choice: Choice, site: u64) -> Option<Rule> {
         let worker = target.worker;
         let program = self.program(worker);
+        let at_poll = self.take_rule(|episode, rule| {
+            rule.trigger == Trigger::Poll { site }
+                && episode.run.is_ready
+                && episode.can_perform(rule, target)
+        });
+        if at_poll.is_some() {
+            return at_poll;
+        }
         let mut previous = None;
         if let Some(connection) = target.connection {
             previous = self.follow_transaction(connection, choice, site);
-            self.last_statements.insert(worker, (site, previous));
+            self.last_statements.insert(connection, (site, previous));
             let rule = self.take_rule(|episode, rule| {
                 matches!(rule.trigger, Trigger::Statement { program: own, .. } if own == program)
                     && episode.can_perform(rule, target)

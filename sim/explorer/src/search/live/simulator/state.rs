@@ -34,6 +34,8 @@ impl From<PathAbort> for Stop {
 pub(super) struct Run {
     /// The process that adds the jobs.
     pub(super) producer: Option<usize>,
+    /// The number of the latest job that was to [commit late](Injection::LateCommit).
+    pub(super) late_job: Option<u32>,
     /// When each worker that is not running is to start.
     pub(super) starts: BTreeMap<usize, i64>,
     /// The workers that have not started in this run.
@@ -168,7 +170,7 @@ pub(super) struct Episode<'a> {
     pub(super) delay: Option<Delay>,
     pub(super) outage: Option<Outage>,
     pub(super) shutdown: Option<Shutdown>,
-    /// For each worker, the digest of its last statement, and that of the statement before it in
+    /// For each connection, the digest of its last statement, and that of the statement before it in
     /// the same transaction.
     pub(super) last_statements: BTreeMap<usize, (u64, Option<u64>)>,
     /// Whether a worker has satisfied the end conditions since [`check_end`](Self::check_end) last ran.
@@ -184,6 +186,14 @@ pub(super) struct Episode<'a> {
 /// process that adds jobs or is still adding the previous one.
 pub(super) fn job_step(global: &GlobalState, process: usize) -> Option<Choice> {
     global.local_step(process, |action| matches!(action, ClientAction::Enqueue(_)))
+}
+
+/// Returns the step with which the producer `process` decides that its next job [commits
+/// late](Injection::LateCommit), if it can do so now.
+pub(super) fn late_job_step(global: &GlobalState, process: usize) -> Option<Choice> {
+    global.local_step(process, |action| {
+        matches!(action, ClientAction::HoldCommit(_))
+    })
 }
 
 /// Returns the entry for something that happens in the current state.
