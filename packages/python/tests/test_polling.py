@@ -191,6 +191,16 @@ def test_a_server_tells_the_story_of_a_repeated_job(tmp_path):
 
 
 @pytest.mark.usefixtures("real_server")
+def test_a_server_lists_a_commit_that_is_a_statement_of_its_own(tmp_path):
+    source = READ_THEN_CLAIM.replace(", autocommit=True", "")
+    source = source.replace("time.sleep(1)", "db.commit()\n    time.sleep(1)")
+    status, report = check_queue(tmp_path, source, "--on postgres --faults none")
+    assert status == 1, report
+    assert "jobs.py:7 updates job (id = 1): until 0 → 1" in report
+    assert " commits" in report and "; commits" not in report
+
+
+@pytest.mark.usefixtures("real_server")
 def test_a_server_shows_a_run_that_does_not_end(tmp_path):
     source = CLAIM_BY_DELETING.replace("time.sleep(1)", "")
     status, report = check_queue(tmp_path, source, "--on postgres --faults none")

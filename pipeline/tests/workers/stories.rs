@@ -526,3 +526,54 @@ fn a_lease_expires_although_the_delayed_worker_loads_its_job_with_a_limit() {
         .assert_says("only because the clock had advanced")
         .assert_omits("Check then");
 }
+
+#[test]
+fn a_write_that_was_undone_is_not_said_to_commit() {
+    const POLL: &[&str] = &[
+        "BEGIN",
+        "SAVEPOINT attempt",
+        "UPDATE job SET attempts = 1",
+        "ROLLBACK TO SAVEPOINT attempt",
+        "COMMIT",
+    ];
+    story_of_polls("", POLL)
+        .assert_says("(NOT COMMITTED)")
+        .assert_says(" commits")
+        .assert_omits("(NOT COMMITTED); commits");
+}
+
+#[test]
+fn the_constants_of_an_execute_tell_two_statements_apart() {
+    let worker = Poller {
+        startup: &["PREPARE find (text) AS SELECT id FROM job WHERE owner = $1"],
+        maintenance: &["EXECUTE find('done')", "EXECUTE find('failed')"],
+        idle: Idle::Sleep(600.0),
+        ..Poller::new("SELECT 1 WHERE false")
+    };
+    losing(worker.add_to(queue(), 1))
+        .assert_says("EXECUTE find('done')")
+        .assert_says("EXECUTE find('failed')");
+}
+
+#[test]
+fn a_time_in_a_prepared_statement_is_relative_to_the_job() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        let rows = db
+            .execute("SELECT (now() - interval '1 day')::text", &[])
+            .await?
+            .rows;
+        let time: String = rows[0].get(0);
+        run(
+            db,
+            &format!("PREPARE old AS SELECT id FROM job WHERE due = '{time}'"),
+        )
+        .await?;
+        loop {
+            run(db, "EXECUTE old").await?;
+            sleep(&process, 600.0).await;
+        }
+    }
+    losing(queue().process("worker", 1, main))
+        .assert_says("which runs SELECT id FROM job WHERE due = <-");
+}

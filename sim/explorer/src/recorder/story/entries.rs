@@ -307,7 +307,7 @@ impl<'a> Narrator<'a> {
     }
 
     /// Describes the end of a transaction whose call `last` was the last to use a row of the story. The end of one
-    /// that has written is always stated, but a commit directly after a write is added to that write in `entries`.
+    /// that has written is always stated, but a commit directly after a write that it keeps is added to that write in `entries`.
     /// The end of one that has only read is left out if it follows at once.
     fn end_of_transaction(
         &self,
@@ -337,9 +337,15 @@ impl<'a> Narrator<'a> {
                 && entry.worker == used.worker()
                 && entry.connection == Some(used.sender.connection)
         });
-        if is_committed
-            && !is_late
-            && let Some(Happening::Write { commits, .. }) = last_entry.map(|entry| &mut entry.what)
+        // A real server shows neither times nor events, so any later call may have come much later.
+        let is_immediate = !is_late && (run.log.server.is_some() || call == last);
+        // A transaction can commit without a write that it has undone, as with `ROLLBACK TO SAVEPOINT`.
+        if is_immediate
+            && let Some(Happening::Write {
+                writes, commits, ..
+            }) = last_entry.map(|entry| &mut entry.what)
+            && is_committed
+            && writes.iter().all(|write| write.is_committed)
         {
             *commits = true;
             return None;

@@ -8,7 +8,7 @@ use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::{Statement, StatementKind};
 use rowlock_model::sql_text::{self, shape};
 use rowlock_model::story::{ConnectionName, Source};
-use rowlock_model::{Outcome, QueryResult, Row, Value};
+use rowlock_model::{Dialect, Outcome, QueryResult, Row, Value};
 
 use super::log::{Log, connection_name};
 use super::statements::{PreparedStatements, Resolved, Senders, pattern, small_numbers};
@@ -106,6 +106,16 @@ impl Call<'_> {
         self.resolved
             .as_ref()
             .map_or(&*self.statement.sql, |it| &it.sql)
+    }
+
+    /// Returns the [`pattern`] of the text that was sent, followed by that of the prepared statement. Only the first
+    /// has the constants of `EXECUTE set_state('done')`, and only the second has the SQL of `set_state`.
+    fn pattern_text(&self, dialect: Dialect) -> String {
+        let sent = pattern(&self.statement.sql, &self.statement.args, dialect);
+        match &self.resolved {
+            Some(resolved) => format!("{sent} {}", pattern(&resolved.sql, &[], dialect)),
+            None => sent,
+        }
     }
 
     /// Returns whether it is SQL from a worker, as opposed to a protocol message or SQL from the producer.
@@ -354,7 +364,7 @@ impl<'a> Run<'a> {
             }
         }
         let sendings = Vec::from_iter(self.calls.iter().map(|call| Sending {
-            pattern: pattern(call.sql(), &call.statement.args, log.dialect),
+            pattern: call.pattern_text(log.dialect),
             numbers: small_numbers(call.statement, log.dialect),
             source: senders.source(stack(call)),
         }));

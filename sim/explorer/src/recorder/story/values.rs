@@ -146,13 +146,19 @@ impl Narrator<'_> {
             )?)?;
             Some(format!("<{:+} s>", (offset / 1_000) as f64 / 1e3))
         };
-        let words = tokens(&call.statement.sql, self.run.log.dialect);
+        let with_relative_times = |sql: &str| -> String {
+            let words = tokens(sql, self.run.log.dialect);
+            words
+                .map(|it| relative(it).unwrap_or_else(|| it.to_owned()))
+                .collect()
+        };
         Sent {
             id: call.id,
-            sql: words
-                .map(|it| relative(it).unwrap_or_else(|| it.to_owned()))
-                .collect(),
-            prepared: call.resolved.as_ref().map(|it| it.sql.clone()),
+            sql: with_relative_times(&call.statement.sql),
+            prepared: call
+                .resolved
+                .as_ref()
+                .map(|it| with_relative_times(&it.sql)),
             args: call
                 .statement
                 .args
