@@ -194,7 +194,9 @@ export interface Result {
    * (the trials), `jobs`, `crashes`, `pauses` and others.
    */
   live: Record<string, number> | undefined;
-  /** Remarks about what the check did not cover. */
+  /** The bounds of the search in full, including the clauses that `report` leaves out. */
+  scope: string | undefined;
+  /** All remarks about what the check did not cover, including those that `report` leaves out. */
   notes: string[];
   /** The headline of the result, and its table by kind of fault if it has one. */
   claim: string;

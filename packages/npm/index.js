@@ -216,6 +216,7 @@ function makeResult(objects, diagnostics, htmlReport, rerun) {
     programRuns: found.program_runs,
     counts: Object.fromEntries(counts.map(([name, count]) => [name, Number(count)])),
     live: found.live,
+    scope: found.scope,
     notes: found.notes ?? [],
     claim: claim(shown(found)).replace(CONTROL_CHARACTERS, "\ufffd"),
     report: parts.filter(Boolean).join("\n\n").replace(CONTROL_CHARACTERS, "\ufffd"),

@@ -105,7 +105,8 @@ struct CaseObject<'a> {
 }
 
 /// The parts of the short report of a pass. Each key replaces the key of the case that has the same name, so the
-/// libraries for tests need not know where a note belongs.
+/// libraries for tests need not know where a note belongs. Its `faults` has only `text`, so a reader must take
+/// `faults.rows` from the case.
 #[derive(Serialize)]
 struct ShortPass<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,7 +133,7 @@ impl<'a> ShortPass<'a> {
         let text = faults::lines_with_caveats(&found.faults, &result.notes, width).join("\n");
         let short = ShortPass {
             faults: (!text.is_empty()).then_some(TableText { text }),
-            scope: result.short_scope("more in the result's `notes`"),
+            scope: result.short_scope("more in the result's `scope` and `notes`"),
             notes: result.notes_after_table(true),
         };
         (short.scope.is_some() || short.notes != result.note_texts()).then_some(short)

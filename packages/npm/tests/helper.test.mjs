@@ -95,7 +95,8 @@ test("a worker that never exits passes, but does not hold", hasVirtualTime ? lon
   };
   const write = mock.method(process.stderr, "write", () => true);
   const result = await assertNoViolation(worker).finally(() => write.mock.restore());
-  assert.match(write.mock.calls.at(-1).arguments[0], /\nscope: .*; more in the result's `notes`/);
+  assert.match(write.mock.calls.at(-1).arguments[0], /\nscope: .*; more in the result's `scope` and `notes`/);
+  assert.ok(result.scope && !result.report.includes(result.scope));
   assert.ok(result.notes.some((note) => !result.report.includes(note)));
   assert.equal(result.verdict, "no-violation");
   assert.match(result.claim, /^no violation: .*\nfault +a job is handled/);

@@ -134,6 +134,7 @@ def test_a_pass_is_short_but_keeps_all_notes(rowlock):
     result = rowlock.faults("none").budget(3000).assert_no_violation()
     assert "\nscope: PostgreSQL 18; 2 copies of work; no faults; more in" in result.report
     assert any(note not in result.report for note in result.notes)
+    assert result.scope and result.scope not in result.report
 
 
 def test_a_lost_job_is_reported_with_its_story(rowlock):

@@ -69,6 +69,8 @@ class Result:
 
     The keys are ``episodes`` (the trials), ``jobs``, ``crashes``, ``pauses`` and others.
     """
+    scope: str | None = field(repr=False)
+    """The bounds of the search in full, including the clauses that `report` leaves out."""
     notes: tuple[str, ...] = field(repr=False)
     """All remarks about what the check did not cover, including those that `report` leaves out."""
     claim: str = field(repr=False)
@@ -144,6 +146,7 @@ def make_result(
         program_runs=case.get("program_runs"),
         counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
         live=case.get("live"),
+        scope=case.get("scope"),
         notes=tuple(case.get("notes", ())),
         claim=_CONTROL_CHARACTER.sub("\ufffd", _claim(shown)),
         report=_CONTROL_CHARACTER.sub("\ufffd", "\n\n".join(filter(None, parts))),
