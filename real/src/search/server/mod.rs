@@ -68,7 +68,7 @@ pub(super) struct ServerRunner<'a> {
     /// The SQL of all concurrent runs since a worker was first told that it is idle. It is used to
     /// check that the worker has not exited too early.
     pub(super) statements: BTreeSet<Arc<str>>,
-    /// The reason and the steps of the latest run, if that could not be followed to its end.
+    /// The reason and the steps of the latest run, if that run could not be followed to its end.
     pub(super) stop: Option<Leftover>,
     /// The largest number of steps in a concurrent run.
     longest_run: usize,

@@ -258,6 +258,8 @@ impl<'a> Search<'a> {
         let run = retry(runner, Discarded::Run, |runner| runner.run(&plan));
         (options.on_run)(&self.counts);
         let mut run = run?;
+        // Judging the run can add a gap too.
+        let had_gap = self.activity.gap.is_some();
         let found = if let Some(gap) = self.translation_gap(serial, &run.activity) {
             run.activity.add_gap(LeftoverKind::Uncontrolled, &gap);
             Vec::new()
@@ -279,7 +281,6 @@ impl<'a> Search<'a> {
         self.counts.waits += run.waits;
         self.parts.add_run(&run);
         self.unfolding.copies.add_run(&run);
-        let had_gap = self.activity.gap.is_some();
         self.activity.merge(run.activity);
         self.run_leftovers = run.leftovers;
         self.last_events = run.events;

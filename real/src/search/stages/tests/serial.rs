@@ -175,6 +175,7 @@ fn serial_runs_that_disagree_give_neither_a_finding_nor_holds() {
         ));
         assert_eq!(runner.calls_after(Perturbed)[..6], [Serial; 6]);
         assert_eq!(runner.log.contains(&Ordered), keeps_going);
+        assert_eq!(result.stopped_run().is_some(), keeps_going);
     }
 }
 
