@@ -43,6 +43,7 @@ fn fault(kind: FaultKind) -> Fault {
         Kill => Injection::Kill(Victim::Sender),
         Outage => Injection::Outage(OutageForm::RESTART),
         Shutdown => Injection::Shutdown,
+        FaultKind::Error => Injection::Error,
     };
     Fault::new(injection, HOUR)
 }
