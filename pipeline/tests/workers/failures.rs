@@ -138,6 +138,16 @@ fn a_failed_state_accounts_for_the_job() {
         .assert_says_if_verbose("no handler timed out");
 }
 
+#[test]
+fn a_distant_due_time_accounts_for_the_job() {
+    let postpone = "UPDATE job SET due = now() + interval '7 days' WHERE id = $1";
+    let report = Worker::new(OnError::Send(postpone))
+        .check()
+        .sweep(Error)
+        .run();
+    report.assert_passes("none: once; error: recorded, not retried");
+}
+
 /// The job is deleted as after a success, and only the row in another table makes the difference.
 #[test]
 fn a_dead_letter_accounts_for_the_job() {

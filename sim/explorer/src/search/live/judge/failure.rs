@@ -7,7 +7,7 @@ use rowlock_model::Value;
 use rowlock_model::fault::FailureOutcome;
 
 use crate::search::live::history::{Entry, EventRole, JobRows, Record, RowChange, Writer};
-use crate::search::live::time::SETTLING;
+use crate::search::live::time::{FINAL_SETTLING, HOUR, SETTLING};
 
 /// The least integer that is taken for a time. This is the number of seconds from 1970 to 2001.
 const EARLIEST_EPOCH: i64 = 1_000_000_000;
@@ -49,12 +49,31 @@ fn timeless(value: &Value) -> String {
     }
 }
 
+/// Returns whether `value` is a time that a run does not reach if it waits for a retry from `now` on, or is
+/// infinite. A queue can set a job aside with such a time, whereas a heartbeat writes one in the near future.
+fn is_distant(value: &Value, now: i64) -> bool {
+    let micros = match value {
+        Value::Timestamp(micros) | Value::TimestampTz(micros) => *micros,
+        Value::Date(days) => i64::from(*days).saturating_mul(24 * HOUR),
+        _ => return false,
+    };
+    micros == i64::MIN || micros > now + FINAL_SETTLING
+}
+
 impl Change {
-    /// Returns `None` for an update that only replaces times with other times, as a heartbeat does.
-    fn of(RowChange { table, old, new }: &RowChange) -> Option<Change> {
+    /// Describes a change that is committed at the time `now`. Returns `None` for an update that only replaces
+    /// times with other times, as a heartbeat does, unless only one of the two is [distant](is_distant).
+    fn of(RowChange { table, old, new }: &RowChange, now: i64) -> Option<Change> {
+        let form = |value: &Value| {
+            if is_distant(value, now) {
+                "distant time".to_owned()
+            } else {
+                timeless(value)
+            }
+        };
         let columns = new.as_ref().map(|new| {
-            let values = new.iter().map(timeless).enumerate();
-            let earlier = |at: usize| old.as_ref()?.get(at).map(timeless);
+            let values = new.iter().map(form).enumerate();
+            let earlier = |at: usize| old.as_ref()?.get(at).map(form);
             Vec::from_iter(values.filter(|(at, value)| earlier(*at).as_ref() != Some(value)))
         });
         let is_change = columns.as_ref().is_none_or(|columns| !columns.is_empty());
@@ -104,7 +123,8 @@ impl Aftermath {
                 ) => handler = Some((*worker, entry.micros)),
                 (Record::Waited { .. }, Some(_), _) => bursts.push(Burst::default()),
                 (Record::Changed { writer, changes }, Some((worker, since)), Some(burst)) => {
-                    let changes = Vec::from_iter(changes.iter().filter_map(Change::of));
+                    let describe = |change| Change::of(change, entry.micros);
+                    let changes = Vec::from_iter(changes.iter().filter_map(describe));
                     let is_by_handler = [Writer::Worker(worker), Writer::Locking].contains(writer);
                     if (changes_job || is_by_handler) && !changes.is_empty() {
                         burst.micros = entry.micros - since;
@@ -157,7 +177,7 @@ mod tests {
     use rowlock_model::Row;
 
     use super::*;
-    use crate::search::live::time::{HOUR, SECOND};
+    use crate::search::live::time::SECOND;
 
     /// Returns the row of a job with this state, which was written at this time.
     fn job(state: &str, micros: i64) -> Row {
@@ -206,6 +226,24 @@ mod tests {
     fn a_heartbeat_records_no_failure() {
         let heartbeats = aftermath(&[("running", SECOND), ("running", HOUR)]);
         assert_eq!(heartbeats.compare(&aftermath(&[("deleted", 1)])), None);
+    }
+
+    #[test]
+    fn a_distant_time_is_a_change() {
+        let is_change = |old, new| {
+            let change = RowChange {
+                table: 0,
+                old: Some(job("ready", old)),
+                new: Some(job("ready", new)),
+            };
+            Change::of(&change, HOUR).is_some()
+        };
+        let week = 7 * 24 * HOUR;
+        assert!(is_change(HOUR, i64::MAX));
+        assert!(is_change(HOUR, week));
+        // These are heartbeats that renew a lease of a day, and one of a week.
+        assert!(!is_change(24 * HOUR, 25 * HOUR));
+        assert!(!is_change(week, week + HOUR));
     }
 
     #[test]
