@@ -20,6 +20,8 @@ const GENERATED_DIGITS: usize = 4;
 struct Change {
     table: u32,
     is_insertion: bool,
+    /// Whether an existing row of a job is updated or deleted.
+    is_of_job: bool,
     /// The index and the [timeless] new value of each column that has changed, or `None` if the row was deleted.
     columns: Option<Vec<(usize, String)>>,
 }
@@ -61,9 +63,11 @@ fn is_distant(value: &Value, now: i64) -> bool {
 }
 
 impl Change {
-    /// Describes a change that is committed at the time `now`. Returns `None` for an update that only replaces
-    /// times with other times, as a heartbeat does, unless only one of the two is [distant](is_distant).
-    fn of(RowChange { table, old, new }: &RowChange, now: i64) -> Option<Change> {
+    /// Describes a change that is committed at the time `now`, before which the jobs have these `rows`. Returns
+    /// `None` for an update that only replaces times with other times, as a heartbeat does, unless only one of
+    /// the two is [distant](is_distant).
+    fn of(change: &RowChange, rows: &JobRows, now: i64) -> Option<Change> {
+        let RowChange { table, old, new } = change;
         let form = |value: &Value| {
             if is_distant(value, now) {
                 "distant time".to_owned()
@@ -80,8 +84,18 @@ impl Change {
         is_change.then_some(Change {
             table: *table,
             is_insertion: old.is_none(),
+            is_of_job: rows.is_changed_by(change),
             columns,
         })
+    }
+
+    /// Describes the changes that `entry` commits, before `rows` have observed it.
+    fn all_of(entry: &Entry, rows: &JobRows) -> Vec<Change> {
+        let Record::Changed { changes, .. } = &entry.record else {
+            return Vec::new();
+        };
+        let describe = |change| Change::of(change, rows, entry.micros);
+        changes.iter().filter_map(describe).collect()
     }
 }
 
@@ -109,6 +123,7 @@ impl Aftermath {
         let mut bursts = vec![Burst::default()];
         let mut handler = None;
         for entry in entries {
+            let changes = Change::all_of(entry, &rows);
             let changes_job = rows.observe(entry);
             match (&entry.record, handler, bursts.last_mut()) {
                 (
@@ -122,9 +137,7 @@ impl Aftermath {
                     _,
                 ) => handler = Some((*worker, entry.micros)),
                 (Record::Waited { .. }, Some(_), _) => bursts.push(Burst::default()),
-                (Record::Changed { writer, changes }, Some((worker, since)), Some(burst)) => {
-                    let describe = |change| Change::of(change, entry.micros);
-                    let changes = Vec::from_iter(changes.iter().filter_map(describe));
+                (Record::Changed { writer, .. }, Some((worker, since)), Some(burst)) => {
                     let is_by_handler = [Writer::Worker(worker), Writer::Locking].contains(writer);
                     if (changes_job || is_by_handler) && !changes.is_empty() {
                         burst.micros = entry.micros - since;
@@ -163,10 +176,22 @@ impl Aftermath {
             // The queue leaves the rows of its jobs alone, as an outbox with a cursor does.
             self.reaction(|burst| !burst.changes.is_empty() && burst.micros <= SETTLING)
         };
+        let finishes_job = acknowledgment.iter().any(|change| change.is_of_job);
+        // A success may also store a result. A failure that merely omits the result leaves no record.
+        let is_bare_acknowledgment = finishes_job
+            && reaction.iter().all(|it| acknowledgment.contains(it))
+            && acknowledgment
+                .iter()
+                .all(|it| !it.is_of_job || reaction.contains(it));
+        // Other changes say nothing about the job, as when an exiting worker deletes its own registration.
+        let may_record = |change: &&Change| change.is_of_job || change.is_insertion;
         match (acknowledgment.is_empty(), reaction.is_empty()) {
             (true, true) => Some(FailureOutcome::NotRetried),
             (false, true) => None,
-            _ if reaction == acknowledgment => Some(FailureOutcome::TreatedAsSuccess),
+            _ if reaction == acknowledgment || is_bare_acknowledgment => {
+                Some(FailureOutcome::TreatedAsSuccess)
+            }
+            _ if finishes_job && !reaction.iter().any(may_record) => None,
             _ => Some(FailureOutcome::Recorded),
         }
     }
@@ -222,6 +247,43 @@ mod tests {
         assert_eq!(outcome(&[]), None);
     }
 
+    /// Returns `aftermath` with the insertion or else the deletion of a row in another table, before the first wait.
+    fn with_other_row(mut aftermath: Aftermath, is_insertion: bool) -> Aftermath {
+        let row = Row::from([Value::text("other")]);
+        let change = RowChange {
+            table: 1,
+            old: (!is_insertion).then(|| row.clone()),
+            new: is_insertion.then_some(row),
+        };
+        let change = Change::of(&change, &JobRows::default(), 0);
+        aftermath.bursts[0].changes.extend(change);
+        aftermath
+    }
+
+    #[test]
+    fn a_missing_result_records_no_failure() {
+        let deleted = || aftermath(&[("deleted", 1)]);
+        assert_eq!(
+            deleted().compare(&with_other_row(deleted(), true)),
+            Some(FailureOutcome::TreatedAsSuccess)
+        );
+        // Here the job remains, so its state tells the two runs apart.
+        let success = aftermath(&[("stopped", 1), ("deleted", 2)]);
+        assert_eq!(
+            aftermath(&[("stopped", 1)]).compare(&success),
+            Some(FailureOutcome::Recorded)
+        );
+    }
+
+    #[test]
+    fn a_record_changes_the_job_or_inserts_a_row() {
+        let outcome = |is_insertion| {
+            with_other_row(aftermath(&[]), is_insertion).compare(&aftermath(&[("deleted", 1)]))
+        };
+        assert_eq!(outcome(false), None);
+        assert_eq!(outcome(true), Some(FailureOutcome::Recorded));
+    }
+
     #[test]
     fn a_heartbeat_records_no_failure() {
         let heartbeats = aftermath(&[("running", SECOND), ("running", HOUR)]);
@@ -236,7 +298,7 @@ mod tests {
                 old: Some(job("ready", old)),
                 new: Some(job("ready", new)),
             };
-            Change::of(&change, HOUR).is_some()
+            Change::of(&change, &JobRows::default(), HOUR).is_some()
         };
         let week = 7 * 24 * HOUR;
         assert!(is_change(HOUR, i64::MAX));
