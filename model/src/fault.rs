@@ -285,7 +285,7 @@ impl RowRun {
 }
 
 /// The subject of a note in a [row](FaultRow). Most notes describe a reaction to the fault that
-/// violates no property, but that the author of a worker may not expect. The last six say why the
+/// violates no property, but that the author of a worker may not expect. The last seven say why the
 /// result of the row is weaker, or [unknown](FaultRow::is_unknown).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -323,6 +323,8 @@ pub enum RowNote {
     IgnoredFailure,
     /// Later jobs wait behind one that has failed, as they may by design in an ordered queue.
     BlockedQueue,
+    /// A job was given up together with one that has failed, as is right if one call of the handler gets both.
+    SharedFailure,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -372,7 +374,8 @@ impl FaultRow {
             | RowNote::EndlessEpisode
             | RowNote::SuspectedLoss
             | RowNote::IgnoredFailure
-            | RowNote::BlockedQueue => true,
+            | RowNote::BlockedQueue
+            | RowNote::SharedFailure => true,
             RowNote::UnacknowledgedJob => self.fault.is_none(),
             _ => false,
         };

@@ -24,6 +24,8 @@ enum OnError {
     Continue,
     /// It continues with its next claim, and forgets the rest of its batch.
     DropBatch,
+    /// It sends this statement for each job of its batch, and continues with its next claim.
+    FailBatch(&'static str),
     /// It sends this statement. The process lives on afterward, but takes no job.
     EndLoop(&'static str),
     Exit,
@@ -92,6 +94,12 @@ impl Worker {
                     OnError::Send(sql) => Some(sql),
                     OnError::Continue => None,
                     OnError::DropBatch => break,
+                    OnError::FailBatch(sql) => {
+                        for job in &jobs {
+                            db.execute(sql, &[job]).await?;
+                        }
+                        break;
+                    }
                     OnError::EndLoop(sql) => {
                         db.execute(sql, &[job]).await?;
                         return std::future::pending().await;
@@ -196,6 +204,18 @@ fn the_rest_of_a_batch_is_not_exempt() {
         .assert_fails("none: once; error: NEVER")
         .assert_says("`job 2 handled` was never reported")
         .assert_says("its handler fails");
+}
+
+#[test]
+fn a_batch_that_fails_as_a_whole_is_not_lost() {
+    let worker = Worker {
+        claim: lease("30 seconds", 2),
+        ..Worker::new(OnError::FailBatch(BURY))
+    };
+    let report = worker.check().faults("error").run();
+    report
+        .assert_inconclusive("the result is unknown for `error`")
+        .assert_says("a second job was given up together with the failed one");
 }
 
 #[test]

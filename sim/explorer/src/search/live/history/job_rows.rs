@@ -18,11 +18,11 @@ struct JobRow {
 }
 
 /// A committed change to the row of a job.
-pub(super) struct JobChange<'a> {
+pub(crate) struct JobChange<'a> {
     /// The number that identifies the row from its insertion to its deletion.
     pub(super) row: usize,
-    pub(super) jobs: BTreeSet<u32>,
-    pub(super) change: &'a RowChange,
+    pub(crate) jobs: BTreeSet<u32>,
+    pub(crate) change: &'a RowChange,
 }
 
 /// The current images of the rows of jobs.
@@ -43,7 +43,7 @@ impl JobRows {
     }
 
     /// Follows the rows through the `changes` of one transaction, and returns those that concern a job.
-    pub(super) fn commit<'a>(
+    pub(crate) fn commit<'a>(
         &mut self,
         writer: Writer,
         changes: &'a [RowChange],
@@ -107,7 +107,7 @@ impl JobRows {
 }
 
 /// Iterates over the numbers in an event such as `job 7 handled`, one of which is that of its job.
-pub(super) fn job_numbers(line: &str) -> impl Iterator<Item = u32> {
+pub(crate) fn job_numbers(line: &str) -> impl Iterator<Item = u32> {
     let numbers = line.split(|c: char| !c.is_ascii_digit());
     numbers.filter_map(|number| number.parse().ok())
 }

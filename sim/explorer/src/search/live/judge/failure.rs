@@ -3,10 +3,14 @@
 //! Rowlock does not know the schema of a queue, so it cannot recognize a failed state or a dead letter. Instead, it
 //! compares the commits after the failure with those of the same run in which the handler succeeds.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use rowlock_model::Value;
 use rowlock_model::fault::FailureOutcome;
 
-use crate::search::live::history::{Entry, EventRole, JobRows, Record, RowChange, Writer};
+use crate::search::live::history::{
+    Entry, EventRole, JobRows, Record, RowChange, Writer, job_numbers,
+};
 use crate::search::live::time::{FINAL_SETTLING, HOUR, SETTLING};
 
 /// The least integer that is taken for a time. This is the number of seconds from 1970 to 2001.
@@ -197,6 +201,50 @@ impl Aftermath {
     }
 }
 
+/// Returns whether the `entries` of an episode leave several jobs unhandled, whose rows have all got the same changes
+/// since a handler has failed. The queue may then have passed them to one call of that handler.
+pub(crate) fn is_shared_failure(entries: &[Entry]) -> bool {
+    let mut rows = JobRows::default();
+    let mut unhandled: BTreeMap<u32, BTreeSet<Change>> = BTreeMap::new();
+    let mut has_failed = false;
+    for entry in entries {
+        match &entry.record {
+            Record::HandlerFailed { .. } => has_failed = true,
+            Record::Event {
+                line,
+                role: EventRole::Handled,
+                ..
+            } => unhandled.retain(|job, _| job_numbers(line).all(|number| number != *job)),
+            Record::Changed { writer, changes } => {
+                let found = rows.commit(*writer, changes);
+                if let Writer::Producer(job) = *writer {
+                    unhandled.entry(job).or_default();
+                    continue;
+                }
+                for found in found.iter().filter(|_| has_failed) {
+                    let Some(mut change) = Change::of(found.change, &rows, entry.micros) else {
+                        continue;
+                    };
+                    // The rows have already observed this change, and no longer recognize it.
+                    change.is_of_job = !change.is_insertion;
+                    // The values of an inserted row, such as a dead letter, differ from job to job.
+                    if change.is_insertion {
+                        change.columns = Some(Vec::new());
+                    }
+                    for (job, seen) in &mut unhandled {
+                        if found.jobs.contains(job) {
+                            seen.insert(change.clone());
+                        }
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    let all = Vec::from_iter(unhandled.values());
+    all.len() > 1 && all.iter().all(|seen| !seen.is_empty() && *seen == all[0])
+}
+
 #[cfg(test)]
 mod tests {
     use rowlock_model::Row;
@@ -282,6 +330,34 @@ mod tests {
         };
         assert_eq!(outcome(false), None);
         assert_eq!(outcome(true), Some(FailureOutcome::Recorded));
+    }
+
+    #[test]
+    fn a_failure_is_shared_by_jobs_that_get_the_same_change() {
+        let is_shared = |states: &[&str]| {
+            let row = |id: u32, state: &str| Row::from([Value::Int(id.into()), Value::text(state)]);
+            let changed = |writer, old, new| Record::Changed {
+                writer,
+                changes: vec![RowChange { table: 0, old, new }],
+            };
+            let add = |id| changed(Writer::Producer(id), None, Some(row(id, "running")));
+            let line = "job 1 handled".into();
+            let mut records = vec![add(1), add(2), Record::HandlerFailed { worker: 0, line }];
+            for (state, id) in states.iter().copied().zip(1..) {
+                let old = Some(row(id, "running"));
+                records.push(changed(Writer::Worker(0), old, Some(row(id, state))));
+            }
+            let entry = |record| Entry {
+                steps: 0,
+                micros: 0,
+                record,
+            };
+            is_shared_failure(&Vec::from_iter(records.into_iter().map(entry)))
+        };
+        assert!(is_shared(&["failed", "failed"]));
+        assert!(!is_shared(&["failed", "done"]));
+        assert!(!is_shared(&["failed"]));
+        assert!(!is_shared(&[]));
     }
 
     #[test]

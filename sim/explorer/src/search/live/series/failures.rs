@@ -5,7 +5,7 @@
 //! run, in which the handler succeeds, shows whether the queue has accounted for it. If the queue has not, a third
 //! run repeats the failure without the exemption, and loses the job like any other counterexample.
 
-use rowlock_model::fault::{FailureOutcome, FaultKind, RowNote};
+use rowlock_model::fault::{FailureOutcome, FaultKind, NO_JOB_IS_LOST, RowNote};
 
 use super::saved_episodes::SavedEpisodes;
 use super::state::{Halt, SeriesRun};
@@ -13,7 +13,7 @@ use crate::search::live::catalog::AimedFault;
 use crate::search::live::catalog::failure::Retry;
 use crate::search::live::catalog::sweep::BATCH_JOBS;
 use crate::search::live::history::Strike;
-use crate::search::live::judge::{Aftermath, Judgment, Unknown};
+use crate::search::live::judge::{Aftermath, Judgment, Unknown, is_shared_failure};
 use crate::search::live::plan::{Action, Plan};
 use crate::search::live::runner::Runner;
 use crate::search::live::time::SETTLING;
@@ -63,12 +63,32 @@ impl<R: Runner> SeriesRun<'_, R> {
                 self.play_failure(BATCH_JOBS, aimed, Retry::Required)?;
             }
             FailureOutcome::Recorded | FailureOutcome::NotRetried => {
-                self.play_failure(BATCH_JOBS, aimed, Retry::Optional)?;
+                self.play_batch_without_retry(aimed)?;
                 // A later job could have the same key as the failed one, and rightly wait behind it.
                 self.is_open = false;
             }
         }
         Ok(())
+    }
+
+    /// Lets the first job of a batch fail, which need not be retried. The other must be handled, but the row is only
+    /// unknown if the queue has recorded the failure for both.
+    fn play_batch_without_retry(&mut self, aimed: AimedFault) -> Result<(), Halt> {
+        match self.play_failure(BATCH_JOBS, aimed, Retry::Optional) {
+            Err(Halt::Failed(failure))
+                if failure.finding.property.is_stated_as(NO_JOB_IS_LOST)
+                    && failure.finding.stall.is_none()
+                    && is_shared_failure(failure.history.last_episodes(1)) =>
+            {
+                let text = "a second job was given up together with the failed one; that is correct only \
+                            if one call of your handler gets several jobs";
+                let row = self.judge.tally.faults.row(Some(aimed.fault.kind()));
+                row.add_note(RowNote::SharedFailure, text.to_owned());
+                self.strike = Strike::Hit;
+                Ok(())
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Plays one episode with a failing handler. Returns whether the handler has failed, and the episode has passed.
