@@ -171,10 +171,11 @@ impl<R: Runner> SeriesRun<'_, R> {
                 let mut text =
                     format!("a job was acknowledged as usual although its handler {cause}");
                 if !is_named {
-                    text += &format!(
-                        "; either your handler ignores that its event was not written, or your queue loses \
-                         such jobs; to count this as a lost job, list `{kind}` in the faults"
-                    );
+                    if kind == FaultKind::Error {
+                        text += "; either your handler ignores that its event was not written, or your \
+                                 queue loses such jobs";
+                    }
+                    text += &format!("; to count this as a lost job, list `{kind}` in the faults");
                 }
                 row.add_note(RowNote::IgnoredFailure, text);
             }
