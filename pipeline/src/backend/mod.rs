@@ -24,7 +24,7 @@ use rowlock_reports::scan::Reason;
 
 pub(crate) use self::server::{Server, ServerCase};
 pub(crate) use self::server_claim::{
-    faults_that_prevent_a_pass, short_budget, with_injectable_faults,
+    NO_FAILING_HANDLER, faults_that_prevent_a_pass, short_budget, with_injectable_faults,
 };
 pub(crate) use self::simulator::Simulator;
 use crate::report::Diagnostic;

@@ -14,6 +14,9 @@ use crate::run::Case;
 use crate::simulation::conclusion::SUGGESTED_GROWTH;
 use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
 
+/// The reason why a real database can neither search nor confirm a run in which a handler fails.
+pub(crate) const NO_FAILING_HANDLER: &str = "a handler is made to fail only on a simulated server";
+
 /// Returns why a kind of fault cannot be injected into programs on a real database, if it cannot.
 fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
     match (kind, database == Dialect::Sqlite) {
@@ -27,7 +30,7 @@ fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
         (FaultKind::Outage | FaultKind::Shutdown, _) => {
             Some("outages and shutdowns are injected only on a simulated server")
         }
-        (FaultKind::Error, _) => Some("a handler is made to fail only on a simulated server"),
+        (FaultKind::Error, _) => Some(NO_FAILING_HANDLER),
         _ => None,
     }
 }
@@ -106,7 +109,7 @@ impl Claim<'_> {
     /// Returns whether the check must not pass unless it has covered this kind of fault.
     fn requires(&self, kind: FaultKind) -> bool {
         let live = &self.case.live;
-        (self.has_left_simulator && kind != FaultKind::Error)
+        self.has_left_simulator
             || (live.names_faults && !(kind == FaultKind::Delay && live.implies_delay))
     }
 

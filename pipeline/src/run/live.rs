@@ -16,7 +16,7 @@ use super::Case;
 use super::check::Checker;
 use super::suite::SelectedCase;
 use crate::Violation;
-use crate::backend::Backend;
+use crate::backend::{Backend, NO_FAILING_HANDLER};
 
 /// The longest run that a real server is made to wait through.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(180);
@@ -30,7 +30,7 @@ pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
         )
     };
     if violation.schedule.events.iter().any(fails_handler) {
-        return Some("a handler is made to fail only on a simulated server".to_owned());
+        return Some(NO_FAILING_HANDLER.to_owned());
     }
     let mut at_end = case.properties.iter().filter(|p| p.when == When::AtEnd);
     // After an outage or a shutdown, the server can still confirm how the worker has reacted.
