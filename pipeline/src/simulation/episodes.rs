@@ -116,10 +116,13 @@ fn share(kind: FaultKind, kinds: &[FaultKind], steps: u64) -> u64 {
     steps / kinds.iter().map(weight).sum::<u64>() * weight(&kind)
 }
 
+/// One episode may use the steps of the core points divided by this, so that an endless one leaves most to the others.
+const EPISODE_LIMIT_DIVISOR: u64 = 6;
+
 /// Returns the number of steps after which one episode of a table is given up, if the core points may use `steps`.
 /// Even a small budget leaves an episode enough for a wait of a day.
 fn episode_limit(steps: u64) -> u64 {
-    (steps / 6).max(Budget::DEFAULT_STEPS / 4)
+    (steps / EPISODE_LIMIT_DIVISOR).max(Budget::DEFAULT_STEPS / 4)
 }
 
 /// The episodes of one check.

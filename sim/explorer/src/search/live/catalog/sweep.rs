@@ -213,9 +213,8 @@ impl Sweep {
             FaultKind::Drop => &[(Injection::Drop(Loss::NotArrived), wait)],
             FaultKind::Kill => &[(Injection::Kill(Victim::Sender), wait)],
             FaultKind::Outage => &[(Injection::Outage(of_one_worker), lasting)],
-            // A worker starts after these faults anyway.
-            FaultKind::Crash | FaultKind::Shutdown => &[],
-            FaultKind::Error => &[],
+            // A worker starts after a crash or a shutdown anyway, and an error cannot strike a statement.
+            FaultKind::Crash | FaultKind::Shutdown | FaultKind::Error => &[],
         };
         let possible = ways.iter().filter(|(_, length)| *length > 0);
         let faults = possible.map(|&(injection, length)| AimedFault {
