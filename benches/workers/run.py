@@ -299,7 +299,10 @@ def summarize(name: str, output: Output) -> Result:
 def score(name: str, result: Result) -> str:
     """Compares the result for a member of the family with the truth."""
     if result["exit"] not in (0, 1):
-        return "inconclusive"
+        # By default, Rowlock cannot tell this bug from a handler that ignores its own error.
+        is_ignored = "treated-as-success" in result["table"].get("error", "").split("; ")
+        is_expected = name in cases.BUGS and cases.BUGS[name]["rows"] == ["error"]
+        return "found" if is_ignored and is_expected else "inconclusive"
     if name in cases.DESIGNS:
         return "FALSE ALARM" if result["exit"] else "passes"
     if result["exit"] == 0:
@@ -307,8 +310,7 @@ def score(name: str, result: Result) -> str:
     bug = cases.BUGS[name]
     for fault, row in result["table"].items():
         found = row.partition(";")[0]
-        is_right_row = fault in bug["rows"] or bug["rows"] == ["any"]
-        if is_right_row and VIOLATIONS.get(found, found).startswith(bug["result"]):
+        if fault in bug["rows"] and VIOLATIONS.get(found, found).startswith(bug["result"]):
             return "found"
     return "wrong row"
 

@@ -44,8 +44,9 @@ bug("batch-outlives-lease", "lease", "a long queue", "none", "TWICE",
     "Nothing renews a job that waits in its batch. The seventh job of a batch ends after its lease, and the other worker takes it too.",
     "        elif place > 0 and not renew(job):\n            continue  # Its lease ran out while it waited here, and another worker has it.\n", "")
 
-bug("failure-finishes-job", "lease", "a failing handler (this one never fails by itself)", "any", "NEVER",
-    "A handler's error is swallowed, and its job is deleted. One error of the handler loses the job.",
+bug("failure-finishes-job", "lease", "a failing handler (this one never fails by itself)", "error", "NEVER",
+    "A handler's error is swallowed, and its job is deleted. One error of the handler loses the job. "
+    "Unless --faults names `error`, the right result is `incomplete`, with `treated as success` in that row.",
     "    except Exception:\n        return retry_later\n", "    except Exception as error:\n        print(error, file=sys.stderr)\n")
 
 bug("gives-up-reconnecting", "threads", "an outage of three minutes", "outage", "NEVER",
