@@ -17,6 +17,15 @@ pub(crate) struct Doubt {
     /// Whether the worker has lost a connection. If not, it is in doubt because its handler has failed, or
     /// because another worker has shut down.
     pub(crate) has_lost_connection: bool,
+    pub(super) has_failed_handler: bool,
+}
+
+impl Doubt {
+    /// Returns whether no fault has struck the worker itself. If such a worker takes no job, it is most likely a
+    /// standby, which waits for the end of a leader's lease.
+    pub(crate) fn suggests_standby(self) -> bool {
+        !self.has_lost_connection && !self.has_failed_handler
+    }
 }
 
 /// A `LISTEN` whose connection was lost, and that the worker has not repeated.

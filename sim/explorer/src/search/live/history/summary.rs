@@ -296,7 +296,8 @@ impl Summary {
             Record::FaultEnded(at) => self.faults[*at].until = Some(now),
             Record::HandlerFailed { worker, line } => {
                 // The error may have ended the loop that takes this worker's jobs.
-                self.doubts.note_fault(*worker, self.jobs);
+                let doubt = self.doubts.note_fault(*worker, self.jobs);
+                doubt.has_failed_handler = true;
                 self.episode.failure = Some((*worker, Arc::clone(line)));
                 self.exempt_failed_job();
             }

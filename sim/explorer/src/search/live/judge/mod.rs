@@ -362,10 +362,8 @@ impl Judge {
     fn expects_waiting(&self, now: i64) -> bool {
         let summary = self.summary();
         let episode = &summary.episode;
-        // A worker that has lost no connection is most likely a standby, which waits for the end of a
-        // leader's lease.
         let is_standby =
-            Stall::of_suspect(summary).is_some_and(|stall| !stall.doubt.has_lost_connection);
+            Stall::of_suspect(summary).is_some_and(|stall| stall.doubt.suggests_standby());
         let awaits_other = summary.has_stopped_workers()
             && episode.overdue.is_none()
             && (!episode.has_planned_crash || is_standby);

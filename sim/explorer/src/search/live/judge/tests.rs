@@ -345,6 +345,29 @@ fn a_loss_without_evidence_is_only_suspected() {
 }
 
 #[test]
+fn a_loss_without_evidence_in_a_solo_is_suspected_unless_the_worker_is_a_standby() {
+    let undecided = |history: Script| {
+        let history = history.solo().crash(1).give_up(|lost| {
+            let evidence = None;
+            Record::Ended(Ending::Lost(LostJob { evidence, ..lost }))
+        });
+        history.unknown()
+    };
+    let after_failure = || {
+        let line = "job 1 handled".into();
+        let failure = Record::HandlerFailed { worker: 0, line };
+        first_job().and(failure).handle(1)
+    };
+    let suspected = Unknown::SuspectedLoss(stated(NO_JOB_IS_LOST));
+    assert_eq!(undecided(after_lost_connection()), suspected);
+    assert_eq!(undecided(after_failure()), suspected);
+    let standby = first_job().shut_down_idle(1).handle(1);
+    assert_eq!(undecided(standby), Unknown::OutOfBudget);
+    let just_begun = after_failure().solo().end(Ending::OutOfBudget);
+    assert_eq!(just_begun.unknown(), Unknown::OutOfBudget);
+}
+
+#[test]
 fn a_complete_horizon_also_serves_a_later_job_unless_workers_are_stopped() {
     let horizon = |seconds, steps| Horizon {
         micros: seconds * SECOND,
