@@ -193,10 +193,10 @@ impl JobProgress {
         self.unfinished().filter_map(|(_, job)| job.holder)
     }
 
-    /// Returns whether a job is unfinished, and the rows of all such jobs have been deleted.
+    /// Returns whether a job is unfinished, and the rows of all such jobs have been deleted without a possible copy.
     pub(crate) fn are_unfinished_jobs_deleted(&self) -> bool {
-        self.unfinished().next().is_some()
-            && !self.unfinished().any(|(job, _)| self.rows.has_row(*job))
+        let may_exist = |job: u32| self.rows.has_row(job) || self.rows.may_have_copy(job);
+        self.unfinished().next().is_some() && !self.unfinished().any(|(job, _)| may_exist(*job))
     }
 
     /// Returns the states of the unfinished jobs. If none of them has a known row, they share the default state.
@@ -232,7 +232,8 @@ mod tests {
 
     /// Returns the progress after these steps of worker 0. `+` adds a job, `H` reports it as handled, `.` waits,
     /// `!` is a lost connection and `X` a crash. Each other letter is a statement: `d` deletes the job's row, `m`
-    /// moves it to another table, `o` writes an unrelated row, and the rest update the job's row.
+    /// moves it to another table, `o` inserts another row, `p` deletes the row that an `o` just before it has
+    /// inserted, and the rest update the job's row.
     fn after(steps: &str) -> JobProgress {
         let mut progress = JobProgress::default();
         let mut jobs = 0;
@@ -276,6 +277,10 @@ mod tests {
                 }],
                 'd' => commit(vec![change(table, image.take(), None)]),
                 'o' => commit(vec![change(0, None, new)]),
+                'p' => {
+                    let old = Some(Row::from([Value::Int(version - 1)]));
+                    commit(vec![change(0, old, None)])
+                }
                 'm' => {
                     table += 1;
                     let old = std::mem::replace(&mut image, new.clone());
@@ -320,6 +325,15 @@ mod tests {
             JobProgress::are_unfinished_jobs_deleted,
             &["+d", "+md", "+cH+d"],
             &["", "+c", "+m", "+dH", "+c+d"],
+        );
+    }
+
+    #[test]
+    fn a_job_that_may_be_moved_in_two_transactions_is_not_deleted() {
+        assert_only(
+            JobProgress::are_unfinished_jobs_deleted,
+            &["o+d", "+opd", "+odH+d"],
+            &["+od", "+do", "+odX"],
         );
     }
 
