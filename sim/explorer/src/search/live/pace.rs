@@ -125,6 +125,8 @@ pub(crate) type StepKey = (u64, PlaceKind);
 pub(crate) struct Pace {
     /// Whether a worker has begun to handle a job in a [punctual](Punctuality::Punctual) episode.
     is_punctual: bool,
+    /// The number of jobs that the workers have claimed in the run.
+    claimed_jobs: usize,
     episode: EpisodePace,
     lull: Lull,
 }
@@ -152,8 +154,8 @@ struct EpisodePace {
     last_change: Option<Position>,
     /// Whether a worker has reported an event or changed rows.
     has_worked: bool,
-    /// The time for which timers have been exact because of a job in flight, since a job was last handled or a
-    /// fault has struck.
+    /// The time for which timers have been exact because of a job in flight, since a job was last added, claimed for
+    /// the first time or handled, or a fault has struck.
     flight_micros: i64,
     /// The number of steps that the workers have taken with exact timers.
     exact_steps: usize,
@@ -289,6 +291,12 @@ impl Pace {
                     self.settle_anew(now);
                 }
                 self.note_event(now, summary.count_of(line));
+            }
+            // Only the first claim of each job counts, or a job that is taken again and again would keep the
+            // timers exact forever.
+            Record::Changed { .. } if summary.progress.claimed_jobs() > self.claimed_jobs => {
+                self.claimed_jobs = summary.progress.claimed_jobs();
+                self.episode.flight_micros = 0;
             }
             Record::Committed { statement, .. } => {
                 self.episode.has_worked = true;
@@ -786,7 +794,63 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::verdict::Bounds;
+    use rowlock_model::{Row, Value};
+
     use super::*;
+    use crate::search::live::history::{RowChange, Writer};
+    use crate::search::live::roster::Roster;
+
+    /// A pace, and the judge whose history it follows.
+    struct Paced {
+        pace: Pace,
+        judge: Judge,
+    }
+
+    impl Paced {
+        fn begin() -> Paced {
+            let mut run = Paced {
+                pace: Pace::default(),
+                judge: Judge::new(Roster::of_queue(&[0, 0]), Bounds::default()),
+            };
+            run.record(Record::Began(Box::new(Plan::with_rules(Vec::new()))));
+            run
+        }
+
+        fn record(&mut self, record: Record) {
+            self.judge.record(Entry {
+                steps: 1,
+                micros: 0,
+                record,
+            });
+            let (entry, summary) = self.judge.history().latest();
+            self.pace.observe(entry, summary);
+        }
+
+        /// Commits a row with the value `new`, which replaces the row with the value `old`.
+        fn write(&mut self, writer: Writer, old: Option<i64>, new: i64) {
+            let row = |value: i64| Row::from([Value::Int(value)]);
+            let changes = vec![RowChange {
+                table: 1,
+                old: old.map(row),
+                new: Some(row(new)),
+            }];
+            self.record(Record::Changed { writer, changes });
+        }
+    }
+
+    #[test]
+    fn only_the_first_claim_of_a_job_renews_the_time_with_exact_timers() {
+        let mut run = Paced::begin();
+        run.write(Writer::Producer(1), None, 10);
+        run.write(Writer::Producer(2), None, 20);
+        run.write(Writer::Worker(0), Some(10), 11);
+        run.pace.episode.flight_micros = HORIZON;
+        run.write(Writer::Worker(1), Some(11), 12);
+        assert_eq!(run.pace.episode.flight_micros, HORIZON);
+        run.write(Writer::Worker(1), Some(20), 21);
+        assert_eq!(run.pace.episode.flight_micros, 0);
+    }
 
     #[test]
     fn a_worker_that_polls_every_second_passes_a_day_in_about_sixty_rounds() {

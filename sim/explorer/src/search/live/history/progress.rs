@@ -183,6 +183,11 @@ impl JobProgress {
         self.jobs.iter().filter(|(_, job)| !job.is_finished)
     }
 
+    /// Returns the number of jobs whose rows a worker has ever changed.
+    pub(crate) fn claimed_jobs(&self) -> usize {
+        self.jobs.values().filter(|job| job.is_claimed).count()
+    }
+
     pub(crate) fn has_job_in_flight(&self) -> bool {
         self.unfinished().any(|(_, job)| job.is_in_flight)
     }
