@@ -164,13 +164,16 @@ struct EpisodePace {
     /// The workers that have sent a request or reported an event since the last wait.
     active: BTreeSet<usize>,
     horizon: Option<OngoingHorizon>,
+    /// The part of a horizon that had passed when an event gave its suspect another day. The next horizon
+    /// continues from there, because a worker may report new events more often than a whole horizon could pass.
+    interrupted_horizon: Horizon,
 }
 
 /// A horizon through which the workers are running.
 #[derive(Debug)]
 struct OngoingHorizon {
     so_far: Horizon,
-    /// The steps of the run and the spent steps of the budget at its beginning.
+    /// The steps of the run and the spent steps of the budget at its beginning, plus those of any interruption.
     from: (usize, u64),
     /// The job that may be lost, or `None` if the horizon is to show whether a handled job is repeated.
     suspect: Option<LostJob>,
@@ -178,9 +181,16 @@ struct OngoingHorizon {
 
 impl OngoingHorizon {
     fn begin(situation: &Situation) -> OngoingHorizon {
+        OngoingHorizon::resume(Horizon::default(), situation)
+    }
+
+    fn resume(so_far: Horizon, situation: &Situation) -> OngoingHorizon {
         OngoingHorizon {
-            so_far: Horizon::default(),
-            from: (situation.steps, situation.spent),
+            so_far,
+            from: (
+                situation.steps - so_far.steps as usize,
+                situation.spent - so_far.cost,
+            ),
             suspect: None,
         }
     }
@@ -286,11 +296,12 @@ impl Pace {
                 worker, line, role, ..
             } => {
                 self.episode.active.insert(*worker);
+                self.note_event(now, summary.count_of(line));
                 if *role == EventRole::Handled {
                     self.episode.flight_micros = 0;
+                    self.episode.interrupted_horizon = Horizon::default();
                     self.settle_anew(now);
                 }
-                self.note_event(now, summary.count_of(line));
             }
             // Only the first claim of each job counts, or a job that is taken again and again would keep the
             // timers exact forever.
@@ -313,6 +324,9 @@ impl Pace {
                 self.lull.quiet_from = None;
                 let horizon = &mut self.episode.horizon;
                 horizon.take_if(|it| it.suspect.is_some() != unmet.is_some());
+                if unmet.is_none() {
+                    self.episode.interrupted_horizon = Horizon::default();
+                }
             }
             Record::Horizon(_) => self.episode.horizon = None,
             _ => {}
@@ -322,7 +336,9 @@ impl Pace {
     fn note_progress(&mut self, now: i64) {
         // A job that may be lost gets another day. Events do not prolong the horizon of a handled job, because
         // some workers report new ones forever.
-        self.episode.horizon.take_if(|it| it.suspect.is_some());
+        if let Some(horizon) = self.episode.horizon.take_if(|it| it.suspect.is_some()) {
+            self.episode.interrupted_horizon = horizon.so_far;
+        }
         self.lull = Lull {
             since: now,
             ..Lull::default()
@@ -333,6 +349,7 @@ impl Pace {
     fn note_disturbance(&mut self, now: i64) {
         self.episode.flight_micros = 0;
         self.note_progress(now);
+        self.episode.interrupted_horizon = Horizon::default();
         self.settle_anew(now);
     }
 
@@ -636,8 +653,9 @@ impl Pace {
     ) -> Result<(), Ending> {
         // A worker may have taken the job just before the end of the horizon.
         let may_end = !self.awaits_handler(judge.summary());
+        let earlier = std::mem::take(&mut self.episode.interrupted_horizon);
         let horizon = &mut self.episode.horizon;
-        let horizon = horizon.get_or_insert_with(|| OngoingHorizon::begin(situation));
+        let horizon = horizon.get_or_insert_with(|| OngoingHorizon::resume(earlier, situation));
         let evidence = judge.evidence_of_loss(horizon.so_far);
         let is_moot = horizon.so_far.has_enough_steps() && judge.discards_loss(lost.since);
         if may_end && (evidence.is_some() || is_moot) {
@@ -795,7 +813,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use rowlock_model::verdict::Bounds;
-    use rowlock_model::{Row, Value};
+    use rowlock_model::{Property, Row, Value};
 
     use super::*;
     use crate::search::live::history::{RowChange, Writer};
@@ -850,6 +868,49 @@ mod tests {
         assert_eq!(run.pace.episode.flight_micros, HORIZON);
         run.write(Writer::Worker(1), Some(20), 21);
         assert_eq!(run.pace.episode.flight_micros, 0);
+    }
+
+    #[test]
+    fn the_horizon_of_a_suspect_continues_after_an_event_that_finishes_no_job() {
+        let suspect = |run: &mut Paced, steps: usize| {
+            let situation = Situation {
+                now: 0,
+                steps,
+                spent: steps as u64,
+                timers: Vec::new(),
+                is_busy: false,
+                scheduled: None,
+                is_adding: false,
+                awaits_fault: false,
+                needs_punctual_timers: false,
+            };
+            let lost = LostJob {
+                property: Property::Stated("done".into()),
+                since: run.judge.summary().position(0, 0),
+                evidence: None,
+            };
+            let result = run.pace.await_evidence(&run.judge, &situation, lost);
+            assert!(result.is_ok());
+            run.pace.count_round(&situation);
+        };
+        let steps_after = |record: Record| {
+            let mut run = Paced::begin();
+            suspect(&mut run, 100);
+            suspect(&mut run, 400);
+            run.record(record);
+            assert_eq!(run.pace.horizon(), None);
+            suspect(&mut run, 900);
+            run.pace.horizon().map(|horizon| horizon.steps)
+        };
+        let event = |role: EventRole| Record::Event {
+            worker: 0,
+            line: "line 1".into(),
+            site: 0,
+            role,
+        };
+        assert_eq!(steps_after(event(EventRole::Plain)), Some(300));
+        assert_eq!(steps_after(event(EventRole::Handled)), Some(0));
+        assert_eq!(steps_after(Record::JobSent), Some(0));
     }
 
     #[test]
