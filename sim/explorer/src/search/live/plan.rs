@@ -17,7 +17,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use serde::{Deserialize, Serialize};
 
-use super::time::YEAR;
+use super::time::{FINAL_SETTLING, YEAR};
 
 /// Everything that is decided in advance about one test of the workers (an episode).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +108,14 @@ pub(crate) struct Settling {
     /// acknowledged. The horizon is given up once it is seen to need more than this many steps of the budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) horizon_steps_max: Option<u64>,
+}
+
+impl Settling {
+    /// Lengthens the wait for a plan that replaces a run which has lasted for `micros`. The faults and episodes
+    /// that the plan omits may have mattered only because they let time pass, so it waits twice as long.
+    pub(crate) fn outlast(&mut self, micros: i64) {
+        self.micros = self.micros.max(FINAL_SETTLING.min(2 * micros));
+    }
 }
 
 /// An action, and the trigger at which it is performed.

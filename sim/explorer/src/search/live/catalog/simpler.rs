@@ -9,7 +9,7 @@ use super::{BRIEF_OUTAGE, Catalog, prompt_job};
 use crate::search::live::history::{InjectedFault, Summary};
 use crate::search::live::judge::{Control, Finding};
 use crate::search::live::plan::{Action, Order, Plan, Rule, Trigger};
-use crate::search::live::time::{FINAL_SETTLING, SECOND, SETTLING, SHORT_SETTLING};
+use crate::search::live::time::{SECOND, SETTLING, SHORT_SETTLING};
 
 /// The lengths to which an outage, a late start or the age of a backlog is shortened in a counterexample
 /// if possible, in microseconds. A confirmation can wait that long in real time.
@@ -80,8 +80,7 @@ impl Original<'_> {
     /// original has taken from the time `since`.
     fn last_episode(self, since: i64) -> Option<Plan> {
         let mut plan = self.summary.plans.last()?.clone();
-        let wait = FINAL_SETTLING.min(2 * (self.finding.end.micros - since));
-        plan.settling.micros = plan.settling.micros.max(wait);
+        plan.settling.outlast(self.finding.end.micros - since);
         plan.settling.steps_max = None;
         Some(plan)
     }

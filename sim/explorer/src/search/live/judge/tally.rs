@@ -17,7 +17,7 @@ use crate::search::live::history::{
 };
 use crate::search::live::plan::{Injection, Place, Plan};
 use crate::search::live::roster::Roster;
-use crate::search::live::time::{FINAL_SETTLING, GRACE_PERIOD, duration, millis};
+use crate::search::live::time::{GRACE_PERIOD, duration, millis};
 
 /// The results of a series so far.
 #[derive(Debug, Default)]
@@ -108,10 +108,8 @@ impl Tally {
         };
         if self.unexplained_repetition.is_none() && !summary.progress.has_met_fault(job) {
             let mut plans = summary.plans.clone();
-            // The faults may have mattered only because they let time pass.
             if let Some(last) = plans.last_mut() {
-                let wait = FINAL_SETTLING.min(2 * (now - summary.since));
-                last.settling.micros = last.settling.micros.max(wait);
+                last.settling.outlast(now - summary.since);
             }
             self.unexplained_repetition = Some((summary.number, plans));
         }
