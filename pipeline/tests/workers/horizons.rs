@@ -10,7 +10,7 @@ use crate::poller::{
     DELETE, Idle, Poller, claim, finish, ids, lease, queue, report_handled, run, sleep,
 };
 
-const ASSUMPTION: &str = "Rowlock assumes that no recovery needs more polls";
+const ASSUMPTION: &str = "Rowlock assumes that all maintenance runs within that many polls";
 
 /// Returns the check of one worker that polls four times a second, and releases all jobs after every 2,000
 /// polls. It deletes a handled job only if it `acknowledges`.

@@ -18,8 +18,8 @@ use super::roster::Roster;
 use super::time::{HORIZON, NOTABLE_LATENESS, SECOND, duration};
 
 /// The assumption of a result that rests on a [horizon](super::history::Horizon).
-pub(crate) const HORIZON_ASSUMPTION: &str = "Rowlock assumes that no recovery needs more polls, or a \
-                                             schedule without a full hour of UTC";
+pub(crate) const HORIZON_ASSUMPTION: &str = "Rowlock assumes that all maintenance runs within that many \
+                                             polls, and that every schedule includes a full hour of UTC";
 
 /// A worker that is alive, but takes no job.
 pub(crate) struct StalledWorker {
