@@ -216,23 +216,66 @@ impl Names {
 }
 
 /// Returns the lines that define the string constants which `call` uses, such as `NEXT = "SELECT ..."` for
-/// `execute(NEXT)`. A constant has a name in capitals. Its definition ends before a blank line or the next one.
+/// `execute(NEXT)`. A constant has a name in capitals. Comments at the ends of the lines are left out.
 fn text_constants<'a>(lines: &[&'a str], call: &[&str]) -> Vec<&'a str> {
     let used = Vec::from_iter(
         call.iter()
             .flat_map(|line| identifiers(before_comment(line))),
     );
-    let mut is_used = false;
     let mut found = Vec::new();
-    for line in lines {
-        if let Some((name, value)) = constant_definition(line) {
-            let is_text = value.contains(['"', '\'', '`']) || ["", "("].contains(&value.trim());
-            is_used = is_text && used.contains(&name);
+    for (at, line) in lines.iter().enumerate() {
+        if let Some((name, value)) = constant_definition(line)
+            && used.contains(&name)
+            && (value.contains(['"', '\'', '`']) || ["", "("].contains(&value.trim()))
+        {
+            found.extend(definition(&lines[at..]));
         }
-        is_used &= !line.trim().is_empty();
-        found.extend(is_used.then_some(*line));
     }
     found
+}
+
+/// Returns the code of the definition with which `lines` begin. It ends with the first line on which all
+/// quotes and brackets are closed, unless that line ends with `=`, `+` or a backslash. A definition that
+/// seems to have no end gives only its first line.
+fn definition<'a>(lines: &[&'a str]) -> Vec<&'a str> {
+    const QUOTES: [&str; 5] = ["\"\"\"", "'''", "\"", "'", "`"];
+    let mut code = Vec::new();
+    let mut quote = None;
+    let mut brackets = 0_usize;
+    for line in lines {
+        let mut at = 0;
+        while let Some(next) = line[at..].chars().next() {
+            let (before, rest) = line.split_at(at);
+            let mut length = next.len_utf8();
+            match (quote, next) {
+                (Some(_), '\\') => length += rest[1..].chars().next().map_or(0, char::len_utf8),
+                (Some(open), _) if rest.starts_with(open) => {
+                    length = str::len(open);
+                    quote = None;
+                }
+                (Some(_), _) => {}
+                (None, _) if rest.starts_with("//") => break,
+                // In Rust, a raw string has this sign next to its quotes.
+                (None, '#') if before.is_empty() || before.ends_with([' ', '\t']) => break,
+                // A lifetime in Rust
+                (None, '\'') if before.ends_with('&') => {}
+                (None, '(' | '[' | '{') => brackets += 1,
+                (None, ')' | ']' | '}') => brackets = brackets.saturating_sub(1),
+                (None, _) => {
+                    quote = QUOTES.into_iter().find(|open| rest.starts_with(open));
+                    length = quote.map_or(length, str::len);
+                }
+            }
+            at += length;
+        }
+        let text = line[..at].trim();
+        code.push(text);
+        if quote.is_none() && brackets == 0 && !text.ends_with(['=', '+', '\\']) {
+            return code;
+        }
+    }
+    code.truncate(1);
+    code
 }
 
 /// Returns the name and the rest of a line such as `NEXT = ...` or `const NEXT: &str = ...`.
@@ -686,6 +729,21 @@ mod tests {
             let source = format!("{constants}\n\ndef work(db):\n  db.run(PING)\n  db.run(NEXT)");
             assert_eq!(names.mention(&source, 5, 6), Mention::Nothing, "{source}");
             assert_eq!(names.mention(&source, 5, 7), Mention::Statement, "{source}");
+        }
+    }
+
+    #[test]
+    fn a_definition_ends_where_its_quotes_and_brackets_close() {
+        for expected in [
+            "PING = 'SELECT (1'",
+            "NEXT = \"\"\"SELECT \"id\"\n\nFROM job\"\"\"",
+            "NEXT = (\n'SELECT 1 '\n'FROM job'\n)",
+            "const NEXT =\n`SELECT 1 ` +\n'FROM job';",
+            "const NEXT: &'static str = \"SELECT '\\\"'\nFROM job\";",
+        ] {
+            let source = format!("{expected}  # it's no job\n# the table job\njob = load('job')");
+            let lines = Vec::from_iter(source.lines());
+            assert_eq!(definition(&lines).join("\n"), expected);
         }
     }
 
