@@ -15,6 +15,7 @@ use libtest_mimic::{Failed, Trial};
 use rowlock_embedded::{Isolation, Verdict, Violation};
 use rowlock_model::Dialect;
 use rowlock_model::guarantee::Guarantee;
+use rowlock_model::plan::PlanChoice;
 use rowlock_pipeline::run::{CaseOutcome, ExploreOptions, check_case, schedule_file};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHarness, Sandbox, Target};
@@ -163,6 +164,10 @@ fn find(
     };
     for (comparison, text, property) in questions {
         let verdict = match explore(&text)? {
+            // The server has the same rows, so its victim must be the usual one of the simulator.
+            Ok(Some(violation)) if violation.schedule.plans == [PlanChoice::OtherVictim] => {
+                "violated only with the victim of a busier table".to_owned()
+            }
             Ok(Some(violation)) if violation.property == property => continue,
             Ok(Some(violation)) => format!("violated: {}", violation.property),
             Ok(None) => "holds".to_owned(),
