@@ -292,3 +292,73 @@ fn a_lookup_of_a_unique_key_stays_the_victim_and_the_pass_names_the_deadlock() {
         assert!(notes.iter().any(|note| note == named), "{notes:?}");
     }
 }
+
+/// `reader` locks the rows of `t` with the statement `FIRST`, and then waits for a row of `u`. `scanner`
+/// holds that row, and waits for `reader` in the statement `SECOND`.
+const TWO_TABLES: &str = "
+setup = '''
+CREATE TABLE t (id INT PRIMARY KEY, n INT);
+CREATE TABLE u (id INT PRIMARY KEY);
+CREATE TABLE done (id INT PRIMARY KEY);
+INSERT INTO t VALUES (1, 0), (2, 0);
+INSERT INTO u VALUES (1);
+'''
+process = [
+    { name = 'reader', step = [
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'write', sql = 'INSERT INTO done VALUES (1), (2), (3), (4)' },
+        { name = 'first', sql = 'FIRST' },
+        { name = 'row', sql = 'SELECT * FROM u WHERE id = 1 FOR UPDATE', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+    { name = 'scanner', step = [
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'row', sql = 'SELECT * FROM u WHERE id = 1 FOR UPDATE' },
+        { name = 'second', sql = 'SECOND', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+]
+
+[[at_end]]
+name = 'the reader commits'
+sql = 'SELECT 1 FROM done HAVING count(*) = 0'
+";
+
+/// Returns whether the heavier transaction of [`TWO_TABLES`] can be the victim.
+fn can_abort_reader(flavor: Flavor, first: &str, second: &str) -> bool {
+    let lock = |condition| format!("SELECT * FROM t {condition} FOR UPDATE");
+    let text = TWO_TABLES.replace("FIRST", &lock(first));
+    let found = explore(flavor, &text.replace("SECOND", &lock(second)));
+    if found.verdict == Verdict::Holds {
+        return false;
+    }
+    assert_eq!(violation(found).schedule.plans, [PlanChoice::OtherVictim]);
+    true
+}
+
+#[test]
+fn a_scan_does_not_outgrow_a_transaction_that_has_locked_its_range_from_the_start() {
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        assert!(!can_abort_reader(flavor, "", ""));
+        // A busier table may have any number of rows with lower IDs.
+        assert!(can_abort_reader(flavor, "WHERE id > 0", ""));
+        assert!(can_abort_reader(flavor, "WHERE id = 1", ""));
+    }
+}
+
+#[test]
+fn a_scan_of_a_range_without_a_free_key_gains_no_weight() {
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        let lookup = "WHERE id = 2";
+        assert!(!can_abort_reader(
+            flavor,
+            lookup,
+            "WHERE id BETWEEN 1 AND 2"
+        ));
+        assert!(can_abort_reader(
+            flavor,
+            lookup,
+            "WHERE id BETWEEN -9000 AND 2"
+        ));
+    }
+}

@@ -17,11 +17,13 @@ use rowlock_sql_mysql_sqlite::plan::Upsert;
 use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
 use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
+use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use super::program::Invocation;
 use super::row_ref;
 use crate::difference::ORDER_OF_TIES;
 use crate::errors;
+use crate::lock::victims::ScanStart;
 use crate::lock::{LockError, LockWaitPolicy, Mode, TableMode};
 use crate::optimizer::alternatives::{self, Execution};
 use crate::optimizer::range::{self, ColumnPredicate, KeyRange};
@@ -327,13 +329,8 @@ impl Handler<'_> {
             }
             None => {}
         }
-        let is_lookup = |range| is_unique_equality(&plan.layout, plan.index, range);
-        if plan.lock.is_some()
-            && !scan.table.temporary
-            && !plan.ranges.iter().all(is_lookup)
-            && !self.store.trx(self.session).has_locked_range
-        {
-            self.store.trx_mut(self.session).has_locked_range = true;
+        if plan.lock.is_some() && !scan.table.temporary {
+            self.record_range_scan(&plan);
         }
         let mut scanning = ScanState::new(plan);
         if !scan.access.merge_indexes.is_empty() {
@@ -347,6 +344,49 @@ impl Handler<'_> {
         Ok(self.journal.scans.len() - 1)
     }
 
+    /// Records the start of a locking scan, if a busier table could have more records in its ranges.
+    fn record_range_scan(&mut self, plan: &ScanPlan) {
+        let has_room = |range: &KeyRange| {
+            !is_unique_equality(&plan.layout, plan.index, range) && !self.is_full(plan, range)
+        };
+        if !plan.ranges.iter().any(has_room) {
+            return;
+        }
+        let first = &plan.ranges[0];
+        let is_reverse = plan.is_reverse(first);
+        let bound = if is_reverse {
+            first.high()
+        } else {
+            first.low()
+        };
+        let start = ScanStart {
+            index: plan.index_layout().id,
+            is_reverse,
+            bound: bound.map(|(parts, is_inclusive)| (parts.to_vec(), is_inclusive)),
+        };
+        self.store.trx_mut(self.session).range_scans.begin(start);
+    }
+
+    /// Returns whether a range of a unique integer key has a record for each of its values, as
+    /// `id BETWEEN 1 AND 2` does in a table with the IDs 1 and 2.
+    fn is_full(&mut self, plan: &ScanPlan, range: &KeyRange) -> bool {
+        let index = plan.index_layout();
+        let is_integer = |at: &usize| {
+            let column = plan.layout.table.columns.get(*at);
+            column.is_some_and(|column| matches!(column.ty, DeclaredType::Int { .. }))
+        };
+        let declared = &index.columns[..index.declared_columns];
+        if !index.unique || !declared.last().is_some_and(is_integer) {
+            return false;
+        }
+        range.integer_count(declared.len()).is_some_and(|count| {
+            let distribution = name::row_distribution(plan.layout.table.id);
+            self.store.world.footprint.read(distribution);
+            let records = self.store.records(index.id).iter();
+            records.filter(|(key, _)| range.contains(key)).count() as u64 >= count
+        })
+    }
+
     fn scan_live(&mut self, number: usize, confirm: bool) -> Result<JournalEntry, Stop> {
         let scan = &mut self.journal.scans[number];
         let plan = &mut scan.plan;
@@ -356,6 +396,9 @@ impl Handler<'_> {
             None if confirm => self.store.scan_confirm(self.session, plan, cursor),
             None => self.store.scan_next(self.session, plan, cursor),
         };
+        if found.is_ok() && self.store.trx(self.session).range_scans.is_starting() {
+            self.store.trx_mut(self.session).range_scans.advance();
+        }
         if self.store.world.trace.traces_rows()
             && let Ok(Some(found)) = &found
         {

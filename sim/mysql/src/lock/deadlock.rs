@@ -10,7 +10,7 @@ use rowlock_engine::database::transitive_blockers;
 use rowlock_model::schedule::SessionId;
 
 use super::acquire::is_blocked_by;
-use super::victims::{self, Candidacy, Member};
+use super::victims::{self, Candidacy};
 use super::{LockError, LockKind, RecordLock, RowWait, must_wait};
 use crate::difference::{AUTO_INC_DEADLOCK, DEADLOCK_VICTIM, TIME_OF_DETECTION};
 use crate::flavor::GrantOrder;
@@ -178,15 +178,27 @@ impl Store {
         cycle[victims::lightest(&weights, self.flavor.tie_break())]
     }
 
+    /// Returns whether a busier table can make a waiting transaction heavier than its `rival`.
+    fn can_outgrow(&self, session: SessionId, rival: SessionId) -> bool {
+        let is_rival_scan = |lock: &RecordLock| {
+            lock.owner == rival && !lock.waiting && lock.kind == LockKind::NextKey
+        };
+        let is_blocked = self.blocking_locks(session).iter().any(is_rival_scan);
+        let trx = self.trx(session);
+        let wait = trx.wait.as_ref().filter(|_| is_blocked);
+        let blocked_in = wait.map(|wait| wait.index);
+        let rival = self.trx(rival);
+        // The copy of a table gains weight with each row, and thus faster than a scan of that table.
+        rival.copy_weight == 0 && trx.range_scans.can_outgrow(&rival.range_scans, blocked_in)
+    }
+
     /// Leaves a deadlock unbroken if it has several possible victims and the explorer is to choose
     /// among them. Returns whether it does.
     fn offer_victims(&mut self, cycle: &[SessionId]) -> bool {
-        let members = Vec::from_iter(cycle.iter().map(|member| Member {
-            weight: self.weight(*member),
-            has_locked_range: self.trx(*member).has_locked_range,
-            copies_table: self.trx(*member).copy_weight > 0,
-        }));
-        let candidacies = victims::candidacies(&members, self.flavor.tie_break());
+        let weights = Vec::from_iter(cycle.iter().map(|member| self.weight(*member)));
+        let can_outgrow =
+            |member: usize, rival: usize| self.can_outgrow(cycle[member], cycle[rival]);
+        let candidacies = victims::candidacies(&weights, self.flavor.tie_break(), can_outgrow);
         if !candidacies.contains(&Candidacy::InBusierTable) || !self.victim_policy.leaves_choice() {
             return false;
         }

@@ -6,6 +6,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::acquire::is_blocked_by;
+use super::victims::RangeScans;
 use super::{LockKind, Mode, RecordLock};
 use crate::flavor::GrantOrder;
 use crate::storage::key::Pos;
@@ -21,7 +22,7 @@ impl Store {
         trx.tables.clear();
         trx.lock_structs.clear();
         trx.copy_weight = 0;
-        trx.has_locked_range = false;
+        trx.range_scans = RangeScans::default();
         if trx.wait.take().is_some() {
             self.world.footprint.write(name::row_wait(session));
         }

@@ -4,12 +4,15 @@
 //! which it locks a record. A locking scan of a range passes more pages in a busier table, and keeps
 //! that weight even if READ COMMITTED releases the locks. The few rows of a check therefore do not show
 //! the victim of production. A member is a possible victim if every member that the server would abort
-//! in preference to it has scanned a range. Plain reads and lookups of unique keys do not count.
+//! in preference to it has scanned a range that could hold more rows. Plain reads and lookups of unique
+//! keys do not count, and neither does a scan that the member itself has blocked from the start.
 
 use rowlock_engine::discovery;
 use rowlock_model::plan::PlanChoice;
 
 use crate::flavor::TieBreak;
+use crate::storage::key::KeyField;
+use crate::storage::layout::IndexId;
 
 /// How the victim of a deadlock is chosen. Not part of the state, and not affected by undo.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,14 +77,55 @@ pub enum Candidacy {
     InBusierTable,
 }
 
-/// The properties of a member of a deadlock that decide whether it is the victim.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Member {
-    pub(super) weight: usize,
-    /// Whether it has scanned a range with locks.
-    pub(super) has_locked_range: bool,
-    /// Whether it copies a whole table, and so gains weight faster than any scan of that table.
-    pub(super) copies_table: bool,
+/// The place at which a locking scan of a range begins.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ScanStart {
+    pub(crate) index: IndexId,
+    pub(crate) is_reverse: bool,
+    /// The first key and whether the range includes it, or `None` for the end of the index.
+    pub(crate) bound: Option<(Vec<KeyField>, bool)>,
+}
+
+/// The locking scans of a transaction that would pass more records in a busier table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RangeScans {
+    /// The start of the latest such scan of each index.
+    starts: Vec<ScanStart>,
+    /// Whether one of the scans has returned a row or reached its end.
+    has_advanced: bool,
+}
+
+impl RangeScans {
+    /// Records that a scan begins.
+    pub(crate) fn begin(&mut self, start: ScanStart) {
+        self.starts.retain(|other| other.index != start.index);
+        self.starts.push(start);
+    }
+
+    /// Returns whether the transaction has begun a scan, which is yet to return its first row.
+    pub(crate) fn is_starting(&self) -> bool {
+        !self.has_advanced && !self.starts.is_empty()
+    }
+
+    /// Records that a scan has returned a row or reached its end.
+    pub(crate) fn advance(&mut self) {
+        self.has_advanced = true;
+    }
+
+    /// Returns whether more rows could add weight to these scans that they do not add to the scans of a
+    /// `rival`. `blocked_in` is the index in which the transaction waits for a next-key lock of the rival,
+    /// if it does. A rival that began no later in that index has locked all that a first scan could pass.
+    pub(super) fn can_outgrow(&self, rival: &RangeScans, blocked_in: Option<IndexId>) -> bool {
+        let is_behind_rival = |start: &ScanStart| {
+            blocked_in == Some(start.index)
+                && rival.starts.iter().any(|other| {
+                    other.index == start.index
+                        && other.is_reverse == start.is_reverse
+                        && (other.bound.is_none() || other.bound == start.bound)
+                })
+        };
+        self.has_advanced || !self.starts.iter().all(is_behind_rival)
+    }
 }
 
 /// Returns the position of the lightest member of a cycle. On a tie, prefers the start of the cycle,
@@ -96,28 +140,32 @@ pub(super) fn lightest(weights: &[usize], tie_break: TieBreak) -> usize {
     at.unwrap_or(0)
 }
 
-/// Returns the candidacy of each member of a cycle.
-pub(super) fn candidacies(cycle: &[Member], tie_break: TieBreak) -> Vec<Candidacy> {
-    let weights = Vec::from_iter(cycle.iter().map(|member| member.weight));
-    let usual = lightest(&weights, tie_break);
+/// Returns the candidacy of each member of a cycle, given their `weights`. `can_outgrow` takes the
+/// positions of two members, and returns whether a busier table can make the first heavier than the second.
+pub(super) fn candidacies(
+    weights: &[usize],
+    tie_break: TieBreak,
+    can_outgrow: impl Fn(usize, usize) -> bool,
+) -> Vec<Candidacy> {
+    let usual = lightest(weights, tie_break);
     let candidacy = |at: usize| {
-        let busy_weight = |(other, member): (usize, &Member)| {
-            if other != at && member.has_locked_range {
+        let busy_weight = |other: usize| {
+            if other != at && can_outgrow(other, at) {
                 usize::MAX
             } else {
-                member.weight
+                weights[other]
             }
         };
-        let busy_weights = Vec::from_iter(cycle.iter().enumerate().map(busy_weight));
+        let busy_weights = Vec::from_iter((0..weights.len()).map(busy_weight));
         if at == usual {
             Candidacy::Usual
-        } else if !cycle[at].copies_table && lightest(&busy_weights, tie_break) == at {
+        } else if lightest(&busy_weights, tie_break) == at {
             Candidacy::InBusierTable
         } else {
             Candidacy::Spared
         }
     };
-    (0..cycle.len()).map(candidacy).collect()
+    (0..weights.len()).map(candidacy).collect()
 }
 
 #[cfg(test)]
@@ -126,30 +174,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_a_candidate_if_all_that_precede_it_have_scanned_a_range() {
-        let lookup = |weight| Member {
-            weight,
-            has_locked_range: false,
-            copies_table: false,
+    fn a_member_is_a_candidate_if_all_that_precede_it_can_outgrow_it() {
+        let of = |weights: &[usize], scanner: usize| {
+            candidacies(weights, TieBreak::Last, |member, _| member == scanner)
         };
-        let scan = |weight| Member {
-            has_locked_range: true,
-            ..lookup(weight)
-        };
-        let copy = |weight| Member {
-            copies_table: true,
-            ..lookup(weight)
-        };
-        let of = |cycle: &[Member]| candidacies(cycle, TieBreak::Last);
-        assert_eq!(of(&[lookup(9), scan(3)]), [InBusierTable, Usual]);
-        assert_eq!(of(&[scan(9), lookup(3)]), [Spared, Usual]);
-        assert_eq!(of(&[copy(9), scan(3)]), [Spared, Usual]);
+        assert_eq!(of(&[9, 3], 1), [InBusierTable, Usual]);
+        assert_eq!(of(&[9, 3], 0), [Spared, Usual]);
         // The start of the cycle loses a tie.
-        assert_eq!(of(&[scan(4), lookup(4)]), [Usual, InBusierTable]);
-        assert_eq!(of(&[lookup(4), scan(4)]), [Usual, Spared]);
-        assert_eq!(
-            of(&[scan(3), lookup(4), lookup(5)]),
-            [Usual, InBusierTable, Spared]
-        );
+        assert_eq!(of(&[4, 4], 0), [Usual, InBusierTable]);
+        assert_eq!(of(&[4, 4], 1), [Usual, Spared]);
+        assert_eq!(of(&[3, 4, 5], 0), [Usual, InBusierTable, Spared]);
     }
 }

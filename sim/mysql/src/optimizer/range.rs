@@ -76,6 +76,25 @@ impl KeyRange {
 }
 
 impl KeyRange {
+    /// Returns the number of integers in the range, if both its bounds have `width` fields and differ only
+    /// in the last one, which is an integer.
+    pub(crate) fn integer_count(&self, width: usize) -> Option<u64> {
+        let (low, includes_low) = self.low()?;
+        let (high, includes_high) = self.high()?;
+        let (first, prefix) = low.split_last()?;
+        let (last, other_prefix) = high.split_last()?;
+        if low.len() != width || prefix != other_prefix || prefix.iter().any(KeyField::is_null) {
+            return None;
+        }
+        let (KeyField::Int(first), KeyField::Int(last)) = (first.ascending(), last.ascending())
+        else {
+            return None;
+        };
+        let excluded = u64::from(!includes_low) + u64::from(!includes_high);
+        let count = first.abs_diff(*last).checked_add(1)?;
+        Some(count.saturating_sub(excluded))
+    }
+
     /// Returns whether a key lies in the range.
     pub fn contains(&self, key: &Key) -> bool {
         if let KeyRange::Exact(parts) = self {

@@ -8,6 +8,7 @@ use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
+use crate::lock::victims::RangeScans;
 use crate::lock::{LockKind, Mode, RowWait, TableMode};
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::IndexId;
@@ -75,9 +76,8 @@ pub struct Trx {
     pub lock_structs: Vec<(IndexId, Mode, LockKind)>,
     /// The weight of the changes and locks that are not simulated, in an `ALTER TABLE` that copies.
     pub copy_weight: usize,
-    /// Whether the transaction has begun a locking scan that is not a lookup of unique keys. Its
-    /// weight would then be greater in a busier table.
-    pub has_locked_range: bool,
+    /// The scans that would make the transaction heavier in a busier table.
+    pub range_scans: RangeScans,
     /// The table locks, in acquisition order.
     pub tables: Vec<(TableId, TableMode)>,
     /// The record lock that the transaction is waiting for.
@@ -108,7 +108,7 @@ impl Trx {
             locks: Vec::new(),
             lock_structs: Vec::new(),
             copy_weight: 0,
-            has_locked_range: false,
+            range_scans: RangeScans::default(),
             tables: Vec::new(),
             wait: None,
             handles_duplicates: false,
@@ -145,7 +145,7 @@ impl Trx {
         self.locks.hash(digest);
         self.lock_structs.hash(digest);
         self.copy_weight.hash(digest);
-        self.has_locked_range.hash(digest);
+        self.range_scans.hash(digest);
         self.tables.hash(digest);
         self.wait.hash(digest);
         self.handles_duplicates.hash(digest);
