@@ -85,6 +85,9 @@ pub struct ExploreOptions {
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
     /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
     pub plans: Option<PlanMode>,
+    /// Whether the other victims of a deadlock are the only alternative that is explored. See
+    /// [`Explorer::only_other_victims`].
+    pub has_only_victims: bool,
     /// The alternative plans to explore, if `rowlock check --shard` has divided them.
     pub plan_share: Option<rowlock_explorer::PlanShare>,
     /// Whether a case that holds may afterward be compared with a real server. If so, the search
@@ -268,6 +271,11 @@ fn check_on(
             ))
             .into();
         }
+    };
+    let explorer = if options.has_only_victims {
+        explorer.only_other_victims()
+    } else {
+        explorer
     };
     let explorer = match options.plans {
         Some(mode) => explorer.plans(mode),

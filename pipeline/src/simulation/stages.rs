@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::{interrupt, limits};
 use rowlock_explorer::OnProgress;
+use rowlock_model::Dialect;
 use rowlock_model::fault::Orders;
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::work::{self, Allowance, Budget, StageCost};
@@ -365,7 +366,8 @@ impl<'a> Check<'a> {
         cut_short.expect("the last search ends the loop unless one was cut short")
     }
 
-    /// Runs one search with `bounds`. Alternative query plans are tried only if `has_plans`.
+    /// Runs one search with `bounds`. Alternative query plans are tried only if `has_plans`. A search
+    /// without a fault always tries the other victims of a deadlock, because the row `none` depends on them.
     fn search_within(
         &mut self,
         bounds: &Bounds,
@@ -391,7 +393,14 @@ impl<'a> Check<'a> {
             self.listener.stage(stage.clone());
         }
         if !has_plans {
-            options.plans = Some(PlanMode::Default);
+            let has_innodb = matches!(case.database, Dialect::MySql | Dialect::MariaDb);
+            if has_innodb && bounds.faults().is_empty() {
+                options.has_only_victims = true;
+                // The shards divide only the plans of the last search.
+                options.plan_share = None;
+            } else {
+                options.plans = Some(PlanMode::Default);
+            }
         }
         // Such runs have no end, which some built-in checks need.
         if options.programs.wakeups.is_some() {

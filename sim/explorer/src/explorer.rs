@@ -95,6 +95,8 @@ pub struct Explorer {
     /// Whether and how alternative query plans are explored, or `None` if the caller has not
     /// chosen.
     pub(crate) plan_mode: Option<PlanMode>,
+    /// See [`Explorer::only_other_victims`].
+    pub(crate) has_only_victims: bool,
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
@@ -176,6 +178,7 @@ impl Explorer {
             tolerated: Vec::new(),
             goes_on: false,
             plan_mode: None,
+            has_only_victims: false,
             plan_share: None,
             records_traces: false,
             locator: None,
@@ -655,6 +658,7 @@ impl Explorer {
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
                 plan_mode: self.plan_mode.unwrap_or_default(),
+                has_only_victims: self.has_only_victims,
                 plan_share: self.plan_share,
                 records_traces: self.records_traces,
                 locator: self.locator,
@@ -783,6 +787,8 @@ pub(crate) struct ActiveExploration {
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
     pub(crate) plan_mode: PlanMode,
+    /// See [`Explorer::only_other_victims`].
+    pub(crate) has_only_victims: bool,
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,

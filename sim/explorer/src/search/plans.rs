@@ -13,6 +13,7 @@ use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::note::{Note, NoteKind};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::scope::BoundKind;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
@@ -30,6 +31,14 @@ impl Explorer {
     #[must_use]
     pub fn plans(mut self, mode: PlanMode) -> Explorer {
         self.plan_mode = Some(mode);
+        self
+    }
+
+    /// Of all alternatives, explores only the [other victims](PlanChoice::OtherVictim) of a deadlock. The
+    /// result then makes no claim about query plans. [`PlanMode::Default`] still turns that search off.
+    #[must_use]
+    pub fn only_other_victims(mut self) -> Explorer {
+        self.has_only_victims = true;
         self
     }
 
@@ -77,6 +86,11 @@ impl ActiveExploration {
             return Ok(());
         }
         let mut alternatives = self.global.db.alternative_plans();
+        if self.has_only_victims {
+            alternatives.retain(PlanChoice::offers_victims);
+        } else {
+            exploration.plans.mode = mode;
+        }
         // Prefer a counterexample that can be confirmed on a real server.
         alternatives.sort_by_key(|plan| {
             (
@@ -86,7 +100,6 @@ impl ActiveExploration {
             )
         });
         let coverage = &mut exploration.plans;
-        coverage.mode = mode;
         let mut stopped = None;
         for (position, plan) in alternatives.into_iter().enumerate() {
             if has_warning(&coverage.warnings, &plan)
@@ -133,18 +146,24 @@ impl ActiveExploration {
                 let Exploration {
                     mut verdict,
                     leftovers,
+                    notes,
                     ..
                 } = found?;
                 match &mut verdict {
+                    Verdict::Holds | Verdict::Vacuous(_) if plan.is_delayed_purge() => {
+                        coverage.delayed_purge = true;
+                        continue;
+                    }
                     Verdict::Holds | Verdict::Vacuous(_) => {
-                        coverage.delayed_purge |= plan.is_delayed_purge();
+                        let has_delays = exploration.scope.delays.is_some_and(|it| it.count > 0);
+                        add_victim_notes(&mut exploration.notes, notes, has_delays);
                         continue;
                     }
                     Verdict::Violated(violation) | Verdict::Review(violation)
                         if plan.offers_victims() =>
                     {
                         violation.schedule.plans = vec![plan];
-                        exploration.notes.clear();
+                        exploration.notes = notes;
                     }
                     Verdict::Violated(violation) | Verdict::Review(violation) => {
                         violation.schedule.plans = vec![plan];
@@ -195,6 +214,10 @@ impl ActiveExploration {
             };
             coverage.unexplored.push(UnexploredPlan { plan, reason });
         }
+        exploration.counts.program_runs = self.program_runs();
+        if self.has_only_victims {
+            return Ok(());
+        }
         exploration.scope.plans = Some(coverage.explored);
         exploration.scope.delayed_purge = coverage.delayed_purge;
         let has_plans = coverage.explored > 0 || !coverage.unexplored.is_empty();
@@ -203,7 +226,6 @@ impl ActiveExploration {
             let UnexploredPlan { plan, reason } = first.clone();
             exploration.verdict = stopped_with(reason, plan);
         }
-        exploration.counts.program_runs = self.program_runs();
         Ok(())
     }
 
@@ -228,6 +250,21 @@ impl ActiveExploration {
         // An error may have ended the search in the middle of a path.
         self.global.undo_to(root);
         Ok(found?.exploration)
+    }
+}
+
+/// Adds to the `notes` of a pass the deadlocks and the assumptions among those that the search with other
+/// victims has `found`. That search has no delays, which is a limit if the first one `has_delays`.
+fn add_victim_notes(notes: &mut Vec<Note>, mut found: Vec<Note>, has_delays: bool) {
+    found.retain(|note| {
+        matches!(note.kind, NoteKind::Deadlock | NoteKind::Assumption) && !notes.contains(note)
+    });
+    notes.extend(found);
+    if has_delays {
+        notes.push(Note::assumption(
+            "the victims of a deadlock that need a busier table were searched only without \
+             delays, that is, without pauses of the programs or replies that overtake others",
+        ));
     }
 }
 
