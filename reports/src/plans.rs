@@ -15,9 +15,8 @@ pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
             plan.name()
         )],
         PlanChoice::OtherVictim => vec![
-            "the victim of the deadlock needs a busier table: the server aborts the transaction"
-                .to_owned(),
-            "with the fewest locks and changes, and the other one's scan locks more rows there"
+            "this victim needs a busier table, in which the scans of the other transactions lock \
+             more rows"
                 .to_owned(),
         ],
         PlanChoice::SeparateDetection => vec![format!(

@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 
 import pymysql
@@ -11,6 +12,7 @@ import pytest
 from rowlock import report
 
 SCHEMA = "CREATE TABLE job (id int PRIMARY KEY, runs int); INSERT INTO job VALUES (1, 0), (2, 0)"
+LANES = "CREATE TABLE job (id int PRIMARY KEY, lane int, taken int, KEY (lane))"
 RUNS_ONCE = ("a job runs once", "SELECT id FROM job WHERE runs > 1")
 
 
@@ -105,6 +107,27 @@ def poll_and_delete():
 @pytest.mark.skipif(sys.platform != "linux", reason="needs virtual time")
 def test_the_victim_in_a_busier_table_repeats_a_job(rowlock):
     rowlock.on("sim:mysql").process(poll_and_delete, count=2).faults("none")
-    rowlock.setup("CREATE TABLE job (id int PRIMARY KEY, lane int, taken int, KEY (lane))")
+    rowlock.setup(LANES)
     rowlock.enqueue("INSERT INTO job VALUES ({n}, 1, 0)").handled("job {n} handled")
     assert "needs a busier table" in rowlock.assert_violated("only a fault repeats a job").report
+
+
+def poll_once():
+    with connect() as connection, connection.cursor() as cursor, suppress(pymysql.OperationalError):
+        cursor.execute("SELECT * FROM job FORCE INDEX (lane) WHERE lane = 1 FOR UPDATE")
+        connection.commit()
+
+
+def finish_once():
+    with connect() as connection, connection.cursor() as cursor, suppress(pymysql.OperationalError):
+        cursor.execute("SELECT id FROM job WHERE id = 1 FOR UPDATE")
+        cursor.execute("DELETE FROM job WHERE id = 1")
+        connection.commit()
+
+
+def test_the_search_without_a_fault_tries_the_victim_in_a_busier_table(rowlock):
+    """A crash also leaves the job, and its search precedes the one with all faults."""
+    rowlock.on("sim:mysql").process(poll_once).process(finish_once).faults("delay,crash")
+    rowlock.setup(f"{LANES}; INSERT INTO job VALUES (1, 1, 0)")
+    rowlock.at_end("the job is deleted", "SELECT id FROM job")
+    assert "needs a busier table" in rowlock.assert_violated("the job is deleted").report

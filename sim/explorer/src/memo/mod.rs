@@ -360,6 +360,10 @@ impl Audit for Memoized {
         self.0.borrow().db.deadlocks()
     }
 
+    fn needs_busier_table(&self, victim: SessionId) -> bool {
+        self.0.borrow_mut().catch_up().needs_busier_table(victim)
+    }
+
     fn observations(&self) -> Arc<[Observation]> {
         self.0.borrow().db.observations()
     }

@@ -70,6 +70,8 @@ impl Episode<'_> {
         let first = self.steps();
         let mut cost = Cost::default();
         self.record(Record::Began(Box::new(self.plan.clone())));
+        // The step that has ended the previous episode may have closed a cycle.
+        self.break_deadlock()?;
         self.schedule_starts();
         self.fire_all(Trigger::Now, None)?;
         self.check_end()?;
@@ -106,10 +108,6 @@ impl Episode<'_> {
                 continue;
             }
             let enabled = self.enabled();
-            if let Some(victim) = self.choose_victim(&enabled) {
-                self.take(victim)?;
-                continue;
-            }
             let has_steps = !enabled.is_empty();
             let candidates = self.candidates(enabled, &round);
             let patience = if self.run.is_busy {

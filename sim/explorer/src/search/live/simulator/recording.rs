@@ -16,8 +16,14 @@ use crate::state::global::PathAbort;
 use crate::state::trie::Action;
 
 impl Episode<'_> {
-    /// Applies a choice, checks the invariants, and records what the step has done.
+    /// Takes a step, and then [breaks the deadlock](Self::break_deadlock) that it may have caused.
     pub(super) fn apply(&mut self, choice: Choice) -> Result<(), Stop> {
+        self.apply_alone(choice)?;
+        self.break_deadlock()
+    }
+
+    /// Applies a choice, checks the invariants, and records what the step has done.
+    fn apply_alone(&mut self, choice: Choice) -> Result<(), Stop> {
         let process = self.global.process_of(choice);
         let event = match self.global.action_of(choice) {
             Some(Action::Local(action)) => action.effect_text().and_then(|line| {

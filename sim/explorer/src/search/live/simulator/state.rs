@@ -54,8 +54,8 @@ pub(super) struct Run {
     pub(super) last_sites: BTreeMap<usize, Option<u64>>,
     /// The changes of each connection's open transaction.
     pub(super) uncommitted: BTreeMap<usize, Vec<RowChange>>,
-    /// Whether the last deadlock with several possible victims got its usual one.
-    pub(super) has_spared_victim: bool,
+    /// Whether the next deadlock with several possible victims gets one that needs a busier table.
+    pub(super) is_other_victim_next: bool,
     pub(super) pace: Pace,
 }
 

@@ -7,7 +7,7 @@ use rowlock_model::Dialect;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::Choice;
 
-use super::state::Episode;
+use super::state::{Episode, Stop};
 use crate::search::live::history::Record;
 use crate::state::global::GlobalState;
 
@@ -25,9 +25,9 @@ pub(super) fn offer(global: &mut GlobalState) {
 /// Returns the plan with which a server can repeat `steps`, if they need one. The state must be the one
 /// before those steps, and is the same afterward.
 pub(super) fn plan_of(global: &mut GlobalState, steps: &[Choice]) -> Option<PlanChoice> {
-    let is_deadlock = |step: &Choice| matches!(step, Choice::Deadlock(_));
     let last = steps
         .iter()
+        .copied()
         .rposition(is_deadlock)
         .filter(|_| has_innodb(global))?;
     let start = global.mark();
@@ -45,26 +45,34 @@ pub(super) fn plan_of(global: &mut GlobalState, steps: &[Choice]) -> Option<Plan
     Some(plan)
 }
 
+fn is_deadlock(step: Choice) -> bool {
+    matches!(step, Choice::Deadlock(_))
+}
+
 fn needs_busier_table(global: &GlobalState, step: Choice) -> bool {
     matches!(step, Choice::Deadlock(victim)
         if global.db.needs_busier_table(global.server_id(victim.0.into())))
 }
 
 impl Episode<'_> {
-    /// Returns the step that breaks a deadlock of InnoDB, if one of the `enabled` steps does. The server
-    /// takes that step at once, whichever worker is held or favored.
-    pub(super) fn choose_victim(&mut self, enabled: &[Choice]) -> Option<Choice> {
-        let is_deadlock = |step: &Choice| matches!(step, Choice::Deadlock(_));
-        if !has_innodb(self.global) || !enabled.iter().any(is_deadlock) {
-            return None;
+    /// Aborts a victim if InnoDB has left that choice to the episode. The server breaks a deadlock at once,
+    /// so no fault and no step of another worker may come first.
+    pub(super) fn break_deadlock(&mut self) -> Result<(), Stop> {
+        if !has_innodb(self.global) {
+            return Ok(());
         }
-        let is_busier = self.plan.has_busier_table || self.run.has_spared_victim;
-        self.run.has_spared_victim = !is_busier;
+        let mut victims = self.enabled();
+        victims.retain(|step| is_deadlock(*step));
+        if victims.is_empty() {
+            return Ok(());
+        }
+        let is_busier = self.plan.has_busier_table || self.run.is_other_victim_next;
+        self.run.is_other_victim_next = !is_busier;
         if !is_busier {
             self.record(Record::SparedVictim);
         }
-        let victims = enabled.iter().copied().filter(is_deadlock);
-        let wanted = victims.filter(|step| needs_busier_table(self.global, *step) == is_busier);
-        self.sampler.pick(&Vec::from_iter(wanted))
+        victims.retain(|step| needs_busier_table(self.global, *step) == is_busier);
+        let victim = self.sampler.pick(&victims);
+        victim.map_or(Ok(()), |victim| self.apply(victim))
     }
 }
