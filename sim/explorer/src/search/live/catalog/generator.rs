@@ -218,7 +218,10 @@ impl Choices {
 /// The parameters of the runs that a check has finished.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Generator {
+    /// All these runs. One whose fault has not struck is not chosen again, because it could miss forever.
     finished: Vec<Parameters>,
+    /// The finished runs that have no fault, or whose fault has struck in an episode that could be judged.
+    covered: Vec<Parameters>,
 }
 
 impl Generator {
@@ -229,16 +232,28 @@ impl Generator {
         }
     }
 
+    /// Like [`record`](Self::record), for a run that has been played. A run with a fault counts for
+    /// [`has_run`](Self::has_run) only if that fault `has_struck` in an episode that could be judged.
+    pub(crate) fn record_result(&mut self, parameters: Parameters, has_struck: bool) {
+        self.record(parameters);
+        if (has_struck || parameters.fault.is_none()) && !self.covered.contains(&parameters) {
+            self.covered.push(parameters);
+        }
+    }
+
     /// Adds the runs that `other` knows.
     pub(crate) fn merge(&mut self, other: Generator) {
+        for parameters in other.covered {
+            self.record_result(parameters, true);
+        }
         for parameters in other.finished {
             self.record(parameters);
         }
     }
 
-    /// Returns whether some finished run has parameters that `is_wanted` accepts.
+    /// Returns whether some finished run has parameters that `is_wanted` accepts, and has met its fault if it has one.
     pub(crate) fn has_run(&self, is_wanted: impl Fn(&Parameters) -> bool) -> bool {
-        self.finished.iter().any(is_wanted)
+        self.covered.iter().any(is_wanted)
     }
 
     /// Returns the runs with which a series after the sweep begins, unless an earlier series has finished them.
@@ -406,5 +421,19 @@ mod tests {
         assert_eq!(run.parameters.burst, Burst::Full);
         generator.record(run.parameters);
         assert!(generator.first_runs(&choices).is_empty());
+    }
+
+    #[test]
+    fn a_run_whose_fault_has_missed_neither_counts_nor_is_repeated() {
+        let choices = choices(FaultKind::Crash, 1_000);
+        for has_struck in [false, true] {
+            let mut copy = Generator::default();
+            let run = copy.first_runs(&choices)[0];
+            copy.record_result(run.parameters, has_struck);
+            let mut generator = Generator::default();
+            generator.merge(copy);
+            assert_eq!(generator.has_run(|it| it.burst == Burst::Full), has_struck);
+            assert!(generator.first_runs(&choices).is_empty());
+        }
     }
 }

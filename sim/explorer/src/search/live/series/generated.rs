@@ -7,6 +7,7 @@ use super::state::{Extent, Halt, Series, SeriesRun};
 use crate::search::live::catalog::backlog::Backlog;
 use crate::search::live::catalog::generator::{GeneratedRun, Start, Workload};
 use crate::search::live::catalog::random::Progress;
+use crate::search::live::history::Strike;
 use crate::search::live::runner::Runner;
 use crate::search::live::time::{FINAL_SETTLING, SHORT_SETTLING};
 
@@ -43,8 +44,11 @@ impl<R: Runner> SeriesRun<'_, R> {
         // The first runs are cheap because they leave the wait of a day to the other series.
         let mut needs_long_wait = series.extent != Extent::FirstRuns;
         for (at, run) in runs.iter().enumerate() {
-            self.play_generated(run, &workload)?;
-            self.profile.generator.borrow_mut().record(run.parameters);
+            let has_struck = self.play_generated(run, &workload)?;
+            self.profile
+                .generator
+                .borrow_mut()
+                .record_result(run.parameters, has_struck);
             let next = runs.get(at + 1);
             if next.is_none_or(|next| next.parameters.start != Start::Together) {
                 self.test_liveness(std::mem::take(&mut needs_long_wait))?;
@@ -53,8 +57,9 @@ impl<R: Runner> SeriesRun<'_, R> {
         Ok(())
     }
 
-    /// Starts the workers as `run` requires, and plays its episodes.
-    fn play_generated(&mut self, run: &GeneratedRun, workload: &Workload) -> Result<(), Halt> {
+    /// Starts the workers as `run` requires, and plays its episodes. Returns whether a fault has struck in one
+    /// that could be judged.
+    fn play_generated(&mut self, run: &GeneratedRun, workload: &Workload) -> Result<bool, Halt> {
         let end = work::spent().saturating_add(run.steps);
         match run.parameters.start {
             Start::Together => {}
@@ -72,6 +77,7 @@ impl<R: Runner> SeriesRun<'_, R> {
                 self.run_backlog(Backlog::Drawn(jobs), run.steps, SHORT_SETTLING)?;
             }
         }
+        let mut has_struck = false;
         for episodes in 0..run.episodes {
             let steps_left = end.saturating_sub(work::spent());
             // The start of the workers must not use up a drawn run before its first episode.
@@ -85,8 +91,9 @@ impl<R: Runner> SeriesRun<'_, R> {
             let places = self.judge.tally.places.all();
             let plan = self.catalog.generated(run, progress, workload, places);
             self.play(plan)?;
+            has_struck |= self.strike == Strike::Hit;
         }
-        Ok(())
+        Ok(has_struck)
     }
 
     /// Plays the liveness phase. All faults are over, so a fresh job must be handled exactly once. Each worker that

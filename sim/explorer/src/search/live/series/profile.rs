@@ -220,10 +220,7 @@ impl WorkerProfile {
         let text = if missing.len() == kinds.len() {
             format!("batches were tried only without a fault, and with at most {BATCH_MAX} jobs")
         } else if !missing.is_empty() {
-            format!(
-                "the budget was too small for a full batch with `{}`",
-                missing.join(",")
-            )
+            format!("a full batch was not tried with `{}`", missing.join(","))
         } else if load.jobs == BATCH_MAX {
             format!("batches were tried with at most {BATCH_MAX} jobs")
         } else {
