@@ -2,8 +2,8 @@
 //! covers what the exhaustive search leaves out, such as the later polls of a worker.
 //!
 //! The workers start once, and handle many jobs under a seeded random scheduler that also injects
-//! faults. An *episode* adds a few jobs, injects at most one fault, and lasts until the jobs are
-//! done. A *series* is a sequence of episodes after one start of the workers, all with the same kind
+//! faults. An *episode* adds a few jobs, usually injects at most one fault, and lasts until the jobs
+//! are done. A *series* is a sequence of episodes after one start of the workers, all with the same kind
 //! of fault. It depends only on the seed, its own number and its budget, so it can be repeated alone.
 
 use std::collections::BTreeSet;

@@ -245,8 +245,8 @@ impl Scope {
 
     /// Returns the phrases, such as `no faults`, that describe the scope of a check of workers that
     /// never exit (the [live mode](crate::live)). Such a check consists of *episodes*, each of
-    /// which adds a few jobs and injects at most one fault. A bound on faults therefore only says
-    /// whether that kind of fault may occur.
+    /// which adds a few jobs and usually injects at most one fault. A bound on faults therefore only
+    /// says whether that kind of fault may occur.
     fn live_clauses(&self) -> Vec<String> {
         let bounds = &self.bounds;
         let may_pause = bounds.delays != Some(0) && bounds.max_delay_ms > 0;
@@ -268,6 +268,11 @@ impl Scope {
         let allowed = Vec::from_iter(allowed.map(|(_, kind)| kind));
         let mut clauses = vec![if allowed.is_empty() {
             "no faults".to_owned()
+        } else if bounds.crashes > 0 {
+            format!(
+                "one fault per episode ({}), and at most one crash during the recovery from it",
+                allowed.join(", ")
+            )
         } else {
             format!("at most one fault per episode ({})", allowed.join(", "))
         }];

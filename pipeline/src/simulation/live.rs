@@ -1,4 +1,4 @@
-//! Runs programs through *episodes*, each with a few jobs, a random order and at most one fault. This
+//! Runs programs through *episodes*, each with a few jobs, a random order and usually at most one fault. This
 //! stage of a check is called the *live mode*.
 //!
 //! The episodes are divided into [series](super::episodes), each of which starts the programs from the

@@ -125,7 +125,7 @@ struct History {
 }
 
 /// All runs of one program in a series of the live mode. A series starts the workers from the
-/// initial state, and then repeatedly gives them a few jobs with at most one fault.
+/// initial state, and then repeatedly gives them a few jobs, usually with at most one fault.
 pub(super) struct Histories {
     pub(super) client: Client,
     pub(super) greeting: Greeting,

@@ -39,8 +39,8 @@ use super::playback::Transcript;
 use crate::{Greeting, Pings};
 
 /// The values from which the random seeds of programs are derived in one series of the live mode. A
-/// series starts the workers from the initial state, and then repeatedly gives them a few jobs with
-/// at most one fault.
+/// series starts the workers from the initial state, and then repeatedly gives them a few jobs, usually
+/// with at most one fault.
 #[derive(Clone, Copy, Debug)]
 pub struct SeriesSeed {
     /// The seed of the check.

@@ -73,7 +73,7 @@ type Play<'a> = dyn FnMut(&mut SeriesRun<'_, Simulator<'_>>) -> Result<(), Halt>
 
 impl Explorer {
     /// Tests workers that never exit with a series of random *episodes*, each of which consists of
-    /// a few jobs and at most one fault. Some processes must be [live](crate::ProcessSpec::live). A
+    /// a few jobs and usually at most one fault. Some processes must be [live](crate::ProcessSpec::live). A
     /// process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs. If there
     /// is no such process, the jobs are those of the setup, and each episode starts from the setup
     /// again. Each series of one check must get the `profile` that the earlier ones have left.
