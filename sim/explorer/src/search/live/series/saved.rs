@@ -97,7 +97,8 @@ impl FromStr for SavedEpisodes {
 }
 
 impl<R: Runner> SeriesRun<'_, R> {
-    /// Runs the `saved` episodes, and subjects a failure to the same controls as in a series.
+    /// Runs the `saved` episodes, and subjects a failure to the controls that the judge asks for. Unlike a sweep,
+    /// it does not [allow for limited attempts](Self::allow_for_limited_attempts).
     ///
     /// # Errors
     /// Returns the failure, or the reason why the episodes cannot be judged.
