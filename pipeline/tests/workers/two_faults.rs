@@ -77,5 +77,7 @@ fn a_queue_may_give_up_a_job_after_two_interrupted_attempts() {
         }
     }
     let report = queue().workers(main).faults("crash").budget(15_000).run();
-    report.assert_passes("none: once; crash: twice");
+    report
+        .assert_passes("none: once; crash: twice")
+        .assert_says("a job is lost after two interrupted attempts");
 }

@@ -286,7 +286,7 @@ fn notes(run: &mut SeriesRun<'_, Simulator<'_>>, tally: &Tally, has_violation: b
         notes.extend(exploration.false_alarm_notes());
         return notes;
     }
-    notes.append(&mut run.gaps.backlog_notes);
+    notes.append(&mut run.gaps.notes);
     notes.extend(run.gaps.horizon.map(|horizon| {
         let text = format!(
             "a handled job stays in the database unchanged, and no worker took it again in the skipped \

@@ -12,12 +12,10 @@ use crate::search::live::plan::{Action, Injection, Moment, Place, PlaceKind, Pla
 use crate::search::live::roster::Roster;
 use crate::search::live::time::NOTABLE_LATENESS;
 
-/// The episode of a sweep that has revealed a recovery point.
+/// The episode of a sweep that has revealed a recovery point. It has one job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cause {
     pub(crate) aimed: AimedFault,
-    /// The number of jobs in the episode.
-    pub(crate) jobs: usize,
 }
 
 /// How promising a recovery point is, from the most to the least.
@@ -171,7 +169,7 @@ impl Recoveries {
 impl Catalog {
     /// Returns the plan that repeats the episode `cause`, and then injects `second`.
     pub(crate) fn after_fault(&mut self, cause: Cause, second: AimedFault) -> Plan {
-        let mut plan = self.faulty(cause.jobs, cause.aimed);
+        let mut plan = self.faulty(1, cause.aimed);
         plan.rules
             .push(second.trigger.then(Action::Inject(second.fault)));
         plan

@@ -310,7 +310,10 @@ impl Sweep {
 
     /// Plans a crash just after the write at a [recovery point](super::recovery), unless it is a point already.
     pub(crate) fn add_recovery_point(&mut self, place: Place, cause: Cause) {
-        if self.hit.contains(&place) || self.open_points().contains(&place) {
+        if self.causes.contains_key(&place)
+            || self.hit.contains(&place)
+            || self.open_points().contains(&place)
+        {
             return;
         }
         self.causes.insert(place, cause);
@@ -323,6 +326,13 @@ impl Sweep {
     /// Returns the fault that must precede `aimed`, if that strikes at a recovery point.
     pub(crate) fn cause_of(&self, aimed: &AimedFault) -> Option<Cause> {
         self.causes.get(&aimed.trigger.place()?).copied()
+    }
+
+    /// Describes the episode with `aimed`, if that may reveal recovery points. It must have one fault and one job.
+    /// In a batch, the [control](super::recovery::with_second_attempt_interrupted) could interrupt the first
+    /// attempt at another job, and a queue that allows two attempts would be blamed for its limit.
+    pub(crate) fn as_cause(&self, aimed: AimedFault) -> Option<Cause> {
+        (self.cause_of(&aimed).is_none() && self.jobs_for(aimed) == 1).then_some(Cause { aimed })
     }
 
     fn faults_of(&mut self, part: Part) -> &mut VecDeque<AimedFault> {
@@ -584,6 +594,28 @@ mod tests {
             sites(&mut sweep(FaultKind::Drop), |_| Strike::Hit),
             [2, 2, 4, 4]
         );
+    }
+
+    #[test]
+    fn a_recovery_point_at_which_no_crash_can_be_judged_is_planned_once() {
+        let mut sweep = sweep(FaultKind::Crash);
+        let cause = sweep.as_cause(sweep.upcoming().unwrap()).unwrap();
+        sites(&mut sweep, |_| Strike::Hit);
+        let place = seen(&[PlaceKind::Write], &[]).all()[0];
+        for expected in [1, 0] {
+            sweep.add_recovery_point(place, cause);
+            assert_eq!(sites(&mut sweep, |_| Strike::Impossible).len(), expected);
+        }
+    }
+
+    #[test]
+    fn an_episode_with_a_batch_reveals_no_recovery_point() {
+        let mut sweep = sweep(FaultKind::Crash);
+        let aimed = sweep.upcoming().unwrap();
+        assert!(sweep.as_cause(aimed).is_some());
+        sweep.record(Strike::Unreached);
+        assert_eq!(sweep.jobs_for(aimed), BATCH_JOBS);
+        assert!(sweep.as_cause(aimed).is_none());
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let mut run =
             |backlog| self.run_backlog(backlog, end.saturating_sub(work::spent()), settling);
         let notes = test_further_backlogs(&first, &mut run)?;
-        self.gaps.backlog_notes.extend(notes);
+        self.gaps.notes.extend(notes);
         Ok(())
     }
 
@@ -45,7 +45,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         let age = self.catalog.backlog(Backlog::First, 0).advance();
         let places = &self.judge.tally.places;
         let note = gap_note(Backlog::First, &Unknown::OutOfBudget, age, places);
-        self.gaps.backlog_notes.push(note);
+        self.gaps.notes.push(note);
     }
 
     /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
@@ -92,7 +92,7 @@ impl<R: Runner> SeriesRun<'_, R> {
             // A pass does not depend on a drawn backlog, so it matters only if it may have shown a bug.
             if !matches!(backlog, Backlog::Drawn(_)) || matches!(reason, Unknown::Discarded(_)) {
                 let note = gap_note(backlog, &reason, age, &tally.places);
-                self.gaps.backlog_notes.push(note);
+                self.gaps.notes.push(note);
             }
             return Ok(None);
         }

@@ -271,7 +271,7 @@ impl<R: Runner> SeriesRun<'_, R> {
         (roster.has_contract && roster.instances(place.program).count() > 1).then_some(place)
     }
 
-    /// Plays the episode `plan` of a sweep. If it has only one fault, `cause` describes it, and the writes with which
+    /// Plays the episode `plan` of a sweep. If it has one fault and one job, `cause` describes it, and the writes with which
     /// the workers recover may become recovery points. Only the contract tells which jobs were open at each write.
     fn play_point(&mut self, plan: Plan, cause: Option<Cause>) -> Result<(), Halt> {
         let start = work::spent();
@@ -309,7 +309,7 @@ impl<R: Runner> SeriesRun<'_, R> {
             let mut result = if aimed.fault.fails_handler() {
                 self.play_failures(aimed)
             } else {
-                self.play_point(plan, cause.is_none().then_some(Cause { aimed, jobs }))
+                self.play_point(plan, sweep.as_cause(aimed))
             };
             if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
                 sweep.record(self.strike);

@@ -116,8 +116,8 @@ pub(crate) struct Gaps {
     pub(crate) jobs_in_doubt: u64,
     /// A kind of fault after which a solo has [lost its job](Unknown::LostAlone).
     pub(crate) suspected_fault: Option<FaultKind>,
-    /// What the episodes with a backlog have not covered.
-    pub(crate) backlog_notes: Vec<Note>,
+    /// The warnings about backlogs that were not covered, and about losses that were taken for intended.
+    pub(crate) notes: Vec<Note>,
     /// For how long the workers are known to stay idle after their last job in the episode that waits the
     /// longest, in microseconds. It is `None` if no timer was left.
     pub(crate) idle_micros: Option<i64>,
