@@ -11,7 +11,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client_action::ClientAction;
 use crate::inconclusive::QueryCoverage;
+use crate::schedule::Event;
 use crate::scope::{counted, duration_text};
 
 /// The placeholder in the user's statement or command for adding a job. It is replaced by the
@@ -21,6 +23,22 @@ pub const JOB_PLACEHOLDER: &str = "{n}";
 /// The name of the process that adds the jobs. It is also the name of the event that monitors
 /// receive for each new job, whose value is the number of the job as text.
 pub const ENQUEUE: &str = "enqueue";
+
+/// Returns the number of the job that [commits late](ClientAction::HoldCommit), if the producer's `event` belongs
+/// to it. Such a job has a session of its own, which is still in use after the next job has begun. The latest
+/// such job among the `events` of the run counts.
+pub fn late_job<'a>(
+    event: &Event,
+    events: impl DoubleEndedIterator<Item = &'a Event>,
+) -> Option<u32> {
+    if *event.actor == *ENQUEUE {
+        return None;
+    }
+    events.rev().find_map(|other| match other.action() {
+        Some(ClientAction::HoldCommit(job)) => Some(*job),
+        _ => None,
+    })
+}
 
 /// The parameters of a check in the live mode, which runs workers that never exit under random
 /// schedules and faults.

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::live::late_job;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Case;
@@ -97,11 +97,7 @@ impl Follower<'_, '_> {
         for statement in statements.filter(|statement| statement.kind == StatementKind::Sql) {
             let dialect = self.run.database.dbms.dialect();
             let sql = producer::with_constants(&statement.sql, &statement.args, dialect);
-            let is_second = self
-                .events
-                .iter()
-                .any(|other| matches!(other.action(), Some(ClientAction::HoldCommit(_))))
-                && *event.actor != *ENQUEUE;
+            let is_second = late_job(event, self.events.iter()).is_some();
             let session = match &mut self.second_producer {
                 _ if !is_second => &mut *self.run.observer,
                 Some(session) => session,

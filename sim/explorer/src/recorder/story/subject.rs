@@ -9,11 +9,10 @@ use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Row;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::live::{ENQUEUE, late_job};
 use rowlock_model::schedule::Event;
 use rowlock_model::story::{Fate, JobRow, Version};
 
-use super::log::Step;
 use super::run::{Call, Run, Write};
 use crate::recorder::stacks::RoutineLocator;
 use crate::recorder::tables::trace_statement;
@@ -112,17 +111,14 @@ impl<'a> Narrator<'a> {
     /// Returns the job that the producer is adding at a step.
     pub(super) fn job_being_added(&self, step: usize) -> Option<u32> {
         let steps = &self.run.log.steps;
-        let late_job = |step: &Step| match step.event.action() {
-            Some(ClientAction::HoldCommit(job)) => Some(*job),
-            _ => None,
-        };
-        // A job that commits late has a session of its own, which is still in use after the next job has begun.
-        let is_second_session = steps
-            .get(step)
-            .is_some_and(|it| *it.event.actor != *ENQUEUE);
-        let late = is_second_session.then(|| steps[..step].iter().rev().find_map(late_job));
+        let late = steps.get(step).and_then(|it| {
+            late_job(
+                &it.event,
+                steps[..step].iter().map(|earlier| &earlier.event),
+            )
+        });
         let addition = self.additions.iter().rfind(|(at, _)| *at <= step);
-        late.flatten().or(addition.map(|(_, job)| *job))
+        late.or(addition.map(|(_, job)| *job))
     }
 
     /// Returns whether a statement is still being sent, given its `last` execution and the `count` of its
