@@ -122,10 +122,10 @@ impl RunState {
                 }
             }
             // A visible claim shows that the earlier waits were not part of a handler.
-            Record::Committed { .. } if !self.has_job_in_flight => {
-                if summary.progress.has_job_in_flight() {
-                    self.drift = 0;
-                }
+            Record::Committed { .. }
+                if !self.has_job_in_flight && summary.progress.has_job_in_flight() =>
+            {
+                self.drift = 0;
             }
             Record::Repeated(job) if *job > self.excused_jobs => {
                 self.decision = Some(Decision::Repeated(*job));
