@@ -579,6 +579,7 @@ impl<'a> Episodes<'a> {
                 || found.verdict.violation().is_some()
                 || !self.options.discards_report_of_pass)
         {
+            self.listener.stage(Stage::examples());
             let problems = runner.add_examples(&mut found.faults, &profile);
             found.notes.extend(problems);
         }

@@ -100,6 +100,19 @@ impl Stage {
         }
     }
 
+    /// Describes the repetition of the runs that the HTML report shows, whose steps are not counted.
+    pub(super) fn examples() -> Stage {
+        Stage {
+            activity: "repeating runs for the HTML report".to_owned(),
+            budget: Budget::Unlimited,
+            used: Vec::new(),
+            earlier: 0,
+            limit: 0,
+            extension: None,
+            sequel: None,
+        }
+    }
+
     /// Describes a search on a real database, which covers the kinds of faults one after another.
     pub(crate) fn on_server(server: &str, meter: &Meter) -> Stage {
         Stage::new(format!("searching on {server}"), meter)
@@ -121,6 +134,9 @@ impl Stage {
 impl fmt::Display for Stage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let activity = &self.activity;
+        if self.used.is_empty() {
+            return f.write_str(activity);
+        }
         let used: u64 = self.used.iter().map(Gauge::steps).sum();
         if let Some(sequel) = self.sequel.filter(|_| used >= self.limit) {
             let steps = with_separators(used - self.limit);
@@ -203,5 +219,11 @@ mod tests {
             text.contains("until every row has its core points; about"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn the_runs_for_the_html_report_have_no_estimate() {
+        let text = Stage::examples().to_string();
+        assert_eq!(text, "repeating runs for the HTML report");
     }
 }
