@@ -394,6 +394,16 @@ mod bugs {
         report.assert_fails("none: once; delay: NEVER");
     }
 
+    /// A late timer is a delay, although Rowlock injects no fault for it.
+    #[test]
+    fn scheduler_looks_back_one_tick_after_a_late_timer() {
+        let check = CRON.with(Bug::SchedulerLooksBackOneTick);
+        let report = check.first_series().run();
+        report
+            .assert_says("this run has no fault, and timers fire up to")
+            .assert_fails("none: once; delay: NEVER");
+    }
+
     /// A new leader is elected within 40 s of a crash, so the crash must come late in the job's wait of 60 s.
     #[test]
     fn scheduler_looks_back_one_tick_after_a_crash() {

@@ -9,7 +9,7 @@ use super::{BRIEF_OUTAGE, Catalog, prompt_job};
 use crate::search::live::history::{InjectedFault, Summary};
 use crate::search::live::judge::{Control, Finding};
 use crate::search::live::plan::{Action, Order, Plan, Rule, Trigger};
-use crate::search::live::time::{SECOND, SETTLING, SHORT_SETTLING};
+use crate::search::live::time::{NOTABLE_LATENESS, SECOND, SETTLING, SHORT_SETTLING};
 
 /// The lengths to which an outage, a late start or the age of a backlog is shortened in a counterexample
 /// if possible, in microseconds. A confirmation can wait that long in real time.
@@ -73,6 +73,13 @@ impl Original<'_> {
         self.summary.faults.last()?;
         let last = self.last_episode(self.summary.since)?;
         Some(Control::WithoutFaults.apply(&[last]))
+    }
+
+    /// Returns the plans of the run with timers on time, if it has lost a job without a fault but with late timers.
+    pub(crate) fn without_late_timers(self) -> Option<Vec<Plan>> {
+        let is_loss = self.finding.wait_micros.is_some() && self.finding.fault.is_none();
+        (is_loss && self.finding.end.lateness >= NOTABLE_LATENESS)
+            .then(|| Control::ExactTimers { job: 1 }.apply(&self.summary.plans))
     }
 
     /// Returns the plan of the last episode, as it must be to stand alone. The pauses and the earlier

@@ -1,6 +1,8 @@
 //! The *shrinker*, which replaces a counterexample with [simpler](crate::search::live::catalog::simpler) runs that
 //! violate the same property.
 
+use rowlock_model::fault::FaultKind;
+
 use super::state::{Failure, Halt, SeriesRun};
 use crate::error::ExploreError;
 use crate::search::live::catalog::simpler::{Candidate, Original, PASSES};
@@ -27,6 +29,7 @@ impl Failure {
 impl<R: Runner> SeriesRun<'_, R> {
     /// Returns the simplest run that violates the same property as `found`, which may be `found` itself.
     /// It also finds out whether the violation [needs a fault](crate::search::live::judge::Finding::needs_fault).
+    /// A job that is lost only if timers fire late is attributed to a delay.
     ///
     /// # Errors
     /// Returns only an internal error. A simpler run that has any other is rejected.
@@ -56,6 +59,13 @@ impl<R: Runner> SeriesRun<'_, R> {
             found = self.first_accepted(candidates, &found)?.unwrap_or(found);
         }
         found.finding.needs_fault = needs_fault;
+        if let Some(plans) = found.as_original().without_late_timers() {
+            match self.try_run(plans.into(), &found)? {
+                Trial::Accepted(punctual) => return Ok(punctual),
+                Trial::Passed => found.finding.fault = Some(FaultKind::Delay),
+                Trial::Rejected => {}
+            }
+        }
         Ok(found)
     }
 
