@@ -74,7 +74,7 @@ fn a_program_that_fails_alone_is_an_error_and_one_that_fails_in_a_race_is_a_viol
         &["violated: failed"],
     );
     let options = ["--may-fail", "--never", "SELECT FROM counter WHERE n > 2"];
-    assert_reports(&run(directory.path(), &options, &command), 0, &[" holds "]);
+    assert_reports(&run(directory.path(), &options, &command), 0, &["  holds"]);
     let file = format!(
         "title = 't'\ndatabases = ['postgres']\nsetup_file = 'schema.sql'\n\
          expect = {{ postgres = 'violated: failed' }}\n\
@@ -232,19 +232,30 @@ fn a_guessed_key_gets_the_one_that_is_meant() {
 }
 
 #[test]
-fn former_names_are_accepted() {
+fn a_former_key_is_an_error_that_names_the_current_one() {
     let directory = directory();
     let directory = directory.path();
-    let never = "\nnever = [{ name = 'n', sql = 'SELECT FROM counter WHERE n > 1' }]";
-    let current = format!("allow_no_contention = true\nbounds = {{ drops = 1 }}{never}");
-    let current = check(directory, &current);
-    assert_reports(&current, 0, &["1 lost connection"]);
-    let former = format!("contention = 'none'\nbounds = {{ drops = 1 }}{never}");
-    assert_eq!(check(directory, &former), current);
-    let overridden = "contention = 'none'\nvariant = [{ name = 'v', allow_no_contention = false }]";
-    assert_reports(
-        &check(directory, overridden),
-        3,
-        &["no two processes conflicted"],
-    );
+    let property = "[{ name = 'n', sql = 'SELECT FROM counter WHERE n > 1' }]";
+    let current =
+        format!("allow_no_contention = true\nbounds = {{ drops = 1 }}\nnever = {property}");
+    assert_reports(&check(directory, &current), 0, &["1 lost connection"]);
+    for (line, advice) in [
+        (format!("always = {property}"), "now called `never`"),
+        (
+            "contention = 'none'".to_owned(),
+            "now called `allow_no_contention`; set it to `true`",
+        ),
+    ] {
+        assert_reports(&check(directory, &line), 2, &[advice]);
+        let variant = format!("variant = [{{ name = 'v', {line} }}]");
+        assert_reports(&check(directory, &variant), 2, &[advice]);
+    }
+}
+
+#[test]
+fn a_variant_can_require_contention_again() {
+    let lines =
+        "allow_no_contention = true\nvariant = [{ name = 'v', allow_no_contention = false }]";
+    let checked = check(directory().path(), lines);
+    assert_reports(&checked, 3, &["no two processes conflicted"]);
 }

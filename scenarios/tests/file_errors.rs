@@ -32,7 +32,7 @@ when = 'look.rows > 0'
 sql = '''UPDATE job SET owner = :process WHERE id = :look.id'''
 retry = ['serialization']
 
-[[always]]
+[[never]]
 name = 'one owner'
 event = 'take.affected == 1'
 at_most = 1
@@ -316,12 +316,12 @@ fn property_errors() {
         (
             "at_most = 1",
             "at_least = 1",
-            "x.toml:29:1: an `always` does not accept the key `at_least`\n    help: valid keys: at_most, event, name, per, report, sql, until",
+            "x.toml:29:1: a `never` does not accept the key `at_least`\n    help: valid keys: at_most, event, name, per, report, sql, until",
         ),
         (
             "event = 'take.affected == 1'",
             "sql = 'SELECT :process'",
-            "x.toml:28:15: the query of a property can use a binding such as `:name` only if the property also has an `event`\nx.toml:29:1: an `always` does not accept the key `at_most`\n    help: valid keys: event, name, report, sql",
+            "x.toml:28:15: the query of a property can use a binding such as `:name` only if the property also has an `event`\nx.toml:29:1: a `never` does not accept the key `at_most`\n    help: valid keys: event, name, report, sql",
         ),
         (
             "event = 'take.affected == 1'\n",
@@ -697,44 +697,27 @@ fn invariants(text: String) -> Vec<(String, Vec<String>)> {
 }
 
 #[test]
-fn always_is_an_alias_of_never() {
-    for key in ["[[never]]", "[[always]]"] {
-        assert_eq!(
-            invariants(VALID_SCENARIO.replace("[[always]]", key)),
-            [(String::new(), vec!["one owner".to_owned()])],
-            "{key}"
-        );
-    }
-}
-
-#[test]
-fn variant_overrides_invariants_in_either_spelling() {
-    for top in ["never", "always"] {
-        for variant in ["never", "always"] {
-            let base = VALID_SCENARIO.replace("[[always]]", &format!("[[{top}]]"));
-            let text = format!(
-                "{base}
+fn a_variant_overrides_or_inherits_the_invariants() {
+    let text = format!(
+        "{VALID_SCENARIO}
 [[variant]]
 name = 'overrides'
 
-[[variant.{variant}]]
+[[variant.never]]
 name = 'no jobs'
 sql = 'SELECT id FROM job'
 
 [[variant]]
 name = 'inherits'
 "
-            );
-            let expected = [
-                ("", "one owner"),
-                ("overrides", "no jobs"),
-                ("inherits", "one owner"),
-            ];
-            assert_eq!(
-                invariants(text),
-                expected.map(|(variant, name)| (variant.to_owned(), vec![name.to_owned()])),
-                "`{variant}` in a variant, `{top}` at the top level"
-            );
-        }
-    }
+    );
+    let expected = [
+        ("", "one owner"),
+        ("overrides", "no jobs"),
+        ("inherits", "one owner"),
+    ];
+    assert_eq!(
+        invariants(text),
+        expected.map(|(variant, name)| (variant.to_owned(), vec![name.to_owned()]))
+    );
 }

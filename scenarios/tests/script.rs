@@ -109,7 +109,7 @@ retry = ['serialization']
 [[process.step]]
 name = 'commit'
 sql = '''COMMIT'''
-[[always]]
+[[never]]
 name = 'once'
 event = 'take.affected == 1'
 per = 'look.id'
@@ -406,7 +406,7 @@ const CRITICAL_SECTION: &str = r"
 name = 'w'
 count = 3
 step = [{ name = 'lock', sql = '''SELECT 1''' }, { name = 'free', sql = '''SELECT 2''' }]
-[[always]]
+[[never]]
 name = 'one at a time'
 event = 'lock.rows == 1'
 until = 'free.ran'
@@ -492,7 +492,7 @@ fn monitor_query_filters_events() {
 [[process]]
 name = 'w'
 step = [{ name = 'take', sql = '''SELECT 1''' }]
-[[always]]
+[[never]]
 name = 'still mine'
 event = 'take.ran'
 sql = '''SELECT 1 FROM job WHERE id = :take.id AND owner <> :process'''

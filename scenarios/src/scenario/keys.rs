@@ -1,9 +1,16 @@
-//! The other names of keys: former ones, which are accepted, and guesses, which get advice.
+//! The advice for a key that does not exist: a former one, or a guess.
 
 use super::reader::nearest;
 
-/// The former name of each renamed key, and its current one.
-const RENAMED: [(&str, &str); 2] = [("always", "never"), ("contention", "allow_no_contention")];
+/// The former name of each renamed key, its current name, and how to use that.
+const RENAMED: [(&str, &str, &str); 2] = [
+    ("always", "never", "keep its contents as they are"),
+    (
+        "contention",
+        "allow_no_contention",
+        "set it to `true` in place of `\"none\"`",
+    ),
+];
 
 /// The words that other tools and the command line use, each with the key that is meant.
 const SYNONYMS: [(&str, &str); 13] = [
@@ -38,24 +45,18 @@ const BOUNDS: [&str; 12] = [
     "sleeps",
 ];
 
-pub(super) fn current_name(key: &str) -> &str {
-    let renamed = RENAMED.iter().find(|(former, _)| *former == key);
-    renamed.map_or(key, |(_, current)| current)
-}
-
-pub(super) fn former_name(key: &str) -> Option<&'static str> {
-    let renamed = RENAMED.iter().find(|(_, current)| *current == key);
-    renamed.map(|(former, _)| *former)
-}
-
 /// Returns the help for an unknown key in a table that accepts `valid`.
 pub(super) fn advice(unknown: &str, valid: &[&str]) -> String {
-    let current = current_name(unknown);
-    if valid.contains(&"bounds") && BOUNDS.contains(&current) {
-        return format!("set it in `bounds`, as in `bounds = {{ {current} = ... }}`");
+    let renamed = RENAMED
+        .iter()
+        .find(|(former, current, _)| *former == unknown && valid.contains(current));
+    if let Some((_, current, usage)) = renamed {
+        return format!("this key is now called `{current}`; {usage}");
     }
-    let others = SYNONYMS.iter().chain(&RENAMED).copied();
-    let others = others.filter(|(_, key)| valid.contains(key));
+    if valid.contains(&"bounds") && BOUNDS.contains(&unknown) {
+        return format!("set it in `bounds`, as in `bounds = {{ {unknown} = ... }}`");
+    }
+    let others = SYNONYMS.into_iter().filter(|(_, key)| valid.contains(key));
     let meanings: Vec<_> = valid.iter().map(|key| (*key, *key)).chain(others).collect();
     let words: Vec<&str> = meanings.iter().map(|(word, _)| *word).collect();
     let word = nearest(unknown, &words);

@@ -22,7 +22,7 @@ use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 30] = [
+const VARIANT_KEYS: [&str; 28] = [
     "databases",
     "isolation",
     "setup",
@@ -40,13 +40,11 @@ const VARIANT_KEYS: [&str; 30] = [
     "pooler",
     "found_rows",
     "allow_no_contention",
-    "contention",
     "guarantees",
     "ignore",
     "plans",
     "process",
     "never",
-    "always",
     "sometimes",
     "at_end",
     "observer",
@@ -241,7 +239,9 @@ fn case(
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
     let found_rows = table.boolean(reader, "found_rows").unwrap_or(false)
         && matches!(database, Dialect::MySql | Dialect::MariaDb);
-    let allow_no_contention = allow_no_contention(&mut table, reader);
+    let allow_no_contention = table
+        .boolean(reader, "allow_no_contention")
+        .unwrap_or(false);
     let guarantees = guarantees(&mut table, reader);
     let ignore = table.texts(reader, "ignore").unwrap_or_default();
     let plans = plan_mode(&mut table, reader);
@@ -272,7 +272,7 @@ fn case(
     let properties = if processes_are_valid {
         properties(&mut table, database, &mut processes, reader)
     } else {
-        table.ignore(&["never", "always", "sometimes", "at_end", "handled"]);
+        table.ignore(&["never", "sometimes", "at_end", "handled"]);
         Vec::new()
     };
     check_external(&table, &processes, !setup_steps.is_empty(), reader);
@@ -340,18 +340,6 @@ pub(super) fn granularity(table: &mut Table<'_>, reader: &mut Reader) -> Option<
     parsed
         .map_err(|message| reader.problem(text.span, message))
         .ok()
-}
-
-/// Parses the `allow_no_contention` key, or its former spelling `contention = "none"`.
-fn allow_no_contention(table: &mut Table<'_>, reader: &mut Reader) -> bool {
-    let key = table.spelling("allow_no_contention");
-    if key == "allow_no_contention" {
-        return table.boolean(reader, key).unwrap_or(false);
-    }
-    if let Some(text) = table.text(reader, key).filter(|c| &*c.text != "none") {
-        reader.problem(text.span, format!("expected `none`, found `{}`", text.text));
-    }
-    true
 }
 
 /// Parses the `plans` key.
@@ -556,8 +544,6 @@ fn properties(
     let mut found: Vec<Property> = Vec::new();
     let kinds = [
         ("never", "a `never`", When::Never),
-        // An accepted alias of `never`.
-        ("always", "an `always`", When::Never),
         ("sometimes", "a `sometimes`", When::Sometimes),
         ("at_end", "an `at_end`", When::AtEnd),
     ];

@@ -110,16 +110,10 @@ impl<'a> Table<'a> {
         keys: &[&'static str],
         not_inherited: &[&'static str],
     ) -> Table<'a> {
-        // Either name of a key overrides the other.
-        let is_overridden = |key| {
-            over.entries
-                .iter()
-                .any(|e| keys::current_name(e.key) == keys::current_name(key))
-        };
         let mut merged = self.clone();
         merged.entries.retain(|entry| {
             !(not_inherited.contains(&entry.key)
-                || keys.contains(&entry.key) && is_overridden(entry.key))
+                || keys.contains(&entry.key) && over.has(entry.key))
         });
         let overrides = over.entries.iter().filter(|e| keys.contains(&e.key));
         merged.entries.extend(overrides.cloned());
@@ -167,12 +161,6 @@ impl<'a> Table<'a> {
 
     pub(super) fn has(&self, key: &str) -> bool {
         self.entries.iter().any(|entry| entry.key == key)
-    }
-
-    /// Returns the name under which to read `key`: its former one if the table has only that.
-    pub(super) fn spelling(&self, key: &'static str) -> &'static str {
-        let former = keys::former_name(key).filter(|former| self.has(former) && !self.has(key));
-        former.unwrap_or(key)
     }
 
     /// Returns whether `key` is present and holds a table.
@@ -344,8 +332,7 @@ impl<'a> Table<'a> {
                 self.description, entry.key
             );
             let mut problem = Problem::new(entry.key_span.clone(), message);
-            let taken = self.taken.iter();
-            let mut candidates: Vec<&str> = taken.map(|key| keys::current_name(key)).collect();
+            let mut candidates = self.taken.clone();
             candidates.sort_unstable();
             candidates.dedup();
             problem.help = Some(keys::advice(entry.key, &candidates));

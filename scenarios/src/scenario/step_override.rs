@@ -17,7 +17,7 @@ use crate::source::Text;
 const DIRECTIVES: [&str; 5] = ["process", "before", "after", "remove", "unset"];
 
 /// The keys of a scenario that hold properties, whose events can name steps.
-const PROPERTY_KEYS: [&str; 4] = ["never", "always", "sometimes", "at_end"];
+const PROPERTY_KEYS: [&str; 3] = ["never", "sometimes", "at_end"];
 
 type Value<'i> = Spanned<DeValue<'i>>;
 

@@ -593,7 +593,7 @@ fn a_lease_expires_however_its_deadline_is_written() {
                  WHERE id = 1 AND (lease IS NULL OR {expired})\" }}"
                 ),
             ];
-            let property = "[[always]]\nname = 'once'\nsql = 'SELECT id FROM job WHERE n > 1'";
+            let property = "[[never]]\nname = 'once'\nsql = 'SELECT id FROM job WHERE n > 1'";
             let verdict = |bounds| {
                 let explorer = Queue::new(*server, bounds, &steps).explorer(property);
                 explorer.run().unwrap().verdict
