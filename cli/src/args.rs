@@ -9,14 +9,17 @@
 //! 2. Convert its value in `config.rs`, and pass it to `rowlock-pipeline`, usually as a field of
 //!    `CheckOptions` or `ExploreOptions`. An option of `rowlock run` that describes the case itself
 //!    becomes a field of `ProgramScenario`, in `scenarios/src/scenario/command_line.rs`.
-//! 3. List it in `docs/reference/names.md`. If tests need the option, give it the same name in the
-//!    packages for Rust, Python and Node.js.
+//! 3. Run the test in `help/reference.rs` with `UPDATE_EXPECT=1`, which adds it to the manual. If tests
+//!    need the option, give it the same name in the packages for Rust, Python and Node.js.
 
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::ValueEnum;
 use rowlock_pipeline::report::policy::FailOn;
+
+/// The heading of the options that few users need. The help lists them after the command's other options.
+pub(crate) const TUNING: &str = "Tuning the search";
 
 /// Options shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
@@ -25,8 +28,8 @@ pub(crate) struct Global {
     /// When to use color; `auto` respects NO_COLOR and CLICOLOR_FORCE
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub(crate) color: ColorMode,
-    /// Show all details: every result of a check, every finding of a scan, and complete SQL
-    /// statements
+    /// Show all details: every result of a check, every finding of a scan, the size of each search,
+    /// and complete SQL statements
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
     /// Do not show progress
@@ -230,7 +233,7 @@ pub(crate) struct CheckOptions {
         long,
         value_name = "LIST",
         default_value = "all",
-        help_heading = "Search"
+        help_heading = TUNING
     )]
     pub(crate) reduce: String,
     /// Seed for all random decisions, including the random numbers that programs get. With a range,
@@ -243,28 +246,29 @@ pub(crate) struct CheckOptions {
         help_heading = "Random search"
     )]
     pub(crate) seed: Option<Seeds>,
-    /// Amount of work that a check of programs may do, in steps, or `unlimited`. A step is one reply
-    /// or timer that a program gets. If the budget does not cover all orders of statements, the
-    /// result says what was checked [default: 20000, or 30000 with all kinds of faults]
+    /// Amount of work that a check of programs may do, in steps, or `unlimited`. A step is one
+    /// reply or timer that a program gets. If the budget does not cover all orders of statements,
+    /// the result says what was checked [default: 20000, or 30000 with --handled or all kinds of
+    /// faults]
     #[arg(long, value_name = "STEPS")]
     pub(crate) budget: Option<rowlock_pipeline::Budget>,
     /// Run only this series of episodes and no search, for Rowlock's own tests of the episodes
     #[arg(long, hide = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) only_series: Option<u32>,
     /// Try N random orders of the statements instead of all orders. Use this if a complete search
-    /// takes too long; it can miss bugs
+    /// takes too long; it can miss bugs. It uses only the default query plans
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]
     pub(crate) random: Option<u64>,
     /// When other sessions can run during a statement. With `row`, they can run partway through it,
     /// for example between two rows that it locks. With `statement`, they can run only while it
     /// waits for a lock, which is faster but misses some races [default: the file's `granularity`
     /// key, or row]
-    #[arg(long, value_name = "LEVEL", help_heading = "What to check")]
+    #[arg(long, value_name = "LEVEL", help_heading = TUNING)]
     pub(crate) granularity: Option<rowlock_pipeline::Granularity>,
     /// Number of cases to check in parallel. A case is one combination of variant, database and
     /// isolation level. This does not affect the output [default: the number of cores, or 1 if
     /// programs are run or --max-memory is given]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Search")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = TUNING)]
     #[serde(skip)]
     pub(crate) jobs: Option<u16>,
     /// Number of threads for the search of one large case. With more than one, the statistics of a
@@ -344,7 +348,8 @@ pub(crate) struct Findings {
 #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Serialize, serde::Deserialize)]
 pub(crate) struct CaseFilter {
     /// Isolation level to run at, such as 'repeatable read', in place of a scenario file's levels.
-    /// Schedules and variants that state another level are left out (repeatable)
+    /// Schedules and variants that state another level are left out. At a level that the file does
+    /// not list, its expected verdicts and pinned schedules do not apply (repeatable)
     #[arg(long, value_name = "LEVEL", help_heading = "Selection")]
     pub(crate) isolation: Vec<String>,
     /// Use only this variant of the scenario. A variant is a modified copy that the file defines,
@@ -359,14 +364,14 @@ pub(crate) struct CaseFilter {
 #[command(next_help_heading = "Limits")]
 pub(crate) struct Limits {
     /// Maximum number of distinct states of the database and its clients that a search visits. A
-    /// search that reaches this or another limit has the verdict `incomplete`
-    #[arg(long, value_name = "N", env = "ROWLOCK_MAX_STATES")]
+    /// search that reaches this or another limit has the verdict `incomplete` [default: 20000000]
+    #[arg(long, value_name = "N", env = "ROWLOCK_MAX_STATES", help_heading = TUNING)]
     pub(crate) max_states: Option<u64>,
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) resources: Resources,
-    /// Maximum number of steps, such as statements, in one run
-    #[arg(long, value_name = "N")]
+    /// Maximum number of steps, such as statements, in one run [default: 10000]
+    #[arg(long, value_name = "N", help_heading = TUNING)]
     pub(crate) max_depth: Option<u32>,
     /// Maximum real time that a program may sleep or hang in one run, or compute without a pause.
     /// Time that it spends waiting for the database does not count. The default is 10s, and 60s for
@@ -375,7 +380,7 @@ pub(crate) struct Limits {
     pub(crate) program_timeout: Option<String>,
     /// Maximum number of times in a row that a program may send the same statements and get the
     /// same replies. After that, Rowlock assumes that it would poll forever
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..))]
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..), help_heading = TUNING)]
     pub(crate) program_repeats: u32,
 }
 
@@ -383,10 +388,12 @@ pub(crate) struct Limits {
 #[derive(Clone, Debug, clap::Args, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Resources {
-    /// Maximum memory use of one search or replay, such as 512M or 8G
+    /// Maximum memory use of one search or replay, such as 512M. The programs that are checked do
+    /// not count [default: 8G]
     #[arg(long, value_name = "BYTES", env = "ROWLOCK_MAX_MEMORY")]
     pub(crate) max_memory: Option<String>,
     /// Time limit for all of the command's searches or replays together, such as 500ms, 30s or 5min
+    /// [default: no limit]
     #[arg(long, value_name = "DURATION", env = "ROWLOCK_MAX_TIME")]
     pub(crate) max_time: Option<String>,
 }

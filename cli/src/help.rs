@@ -1,43 +1,47 @@
 //! The layout of the help. `--help` lists everything, and `-h` what a first check needs.
 
+#[cfg(test)]
+mod reference;
 mod short;
 
 use std::ffi::OsString;
 
+use clap::builder::styling::Reset;
 use clap::{Command, CommandFactory, FromArgMatches};
 use rowlock_pipeline::report::text::wrap;
 use rowlock_pipeline::sanitize;
 
+use crate::args::TUNING;
 use crate::command::Args;
 use crate::{output, tips};
 
 /// The heading of each section and its commands. A command that is not named here is listed in the
 /// section that has no names, so that it cannot be missing from the help.
-const SECTIONS: [(&str, &[&str]); 3] = [
-    (
-        "Find race conditions",
-        &["scan", "accept", "run", "check", "merge", "replay"],
-    ),
+const SECTIONS: [(&str, &[&str]); 4] = [
+    ("Main commands", &["run", "check", "replay", "bench"]),
+    ("Scan a web application", &["scan", "accept"]),
     ("Inspect", &["show", "list", "locks", "spec"]),
     ("Other commands", &[]),
 ];
 
 const EXAMPLES: &str = "\
 Examples:
-  pytest --rowlock-scan
-  rowlock scan --setup schema.sql --server 'node server.js' -- npm test
   rowlock run --setup schema.sql --enqueue 'INSERT INTO job (id) VALUES ({n})' \\
       --handled 'job {n} handled' -- python worker.py
   rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
-  rowlock check scenario.toml --confirm";
+  rowlock check scenario.toml --confirm
+  rowlock scan --setup schema.sql --server 'node server.js' -- npm test
+  pytest --rowlock-scan";
 
 /// Parses the command line. Prints the help or an error and exits if that is what it calls for.
 pub(crate) fn parse_args() -> Args {
     let words: Vec<OsString> = std::env::args_os().skip(1).collect();
     // Both forms accept the same arguments, so it does not matter if the `-h` is a program's.
     let is_short = words.is_empty() || words.iter().any(|word| word == "-h");
-    let command = ignore_empty_variables(Args::command());
-    let mut command = hide_passwords(command).mut_subcommands(put_examples_first);
+    let command = ignore_empty_variables(definitions());
+    let mut command = hide_passwords(command)
+        .mut_subcommands(put_examples_first)
+        .mut_subcommands(keep_job_placeholders);
     if is_short {
         command = short::shorten(command);
     }
@@ -46,6 +50,30 @@ pub(crate) fn parse_args() -> Args {
     let matches = command.try_get_matches_from_mut(std::env::args_os());
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     args.unwrap_or_else(|error| output::exit_with(&tips::improve(error, &command, &words)))
+}
+
+/// Returns the commands and their options, in the order in which the help lists the options.
+fn definitions() -> Command {
+    Args::command().mut_subcommands(put_tuning_last)
+}
+
+/// Makes [`TUNING`] the last heading of a command's own options.
+fn put_tuning_last(command: Command) -> Command {
+    let arguments = command.get_arguments();
+    let tuning = arguments.filter(|arg| arg.get_help_heading() == Some(TUNING));
+    let ids = Vec::from_iter(tuning.map(|arg| arg.get_id().clone()));
+    // clap orders the headings by their first arguments, and `mut_arg` moves an argument to the end.
+    ids.iter()
+        .fold(command, |command, id| command.mut_arg(id, |arg| arg))
+}
+
+/// Keeps clap from printing a line break in place of each `{n}` in the help of an option. It does not
+/// recognize that tag if it has an invisible change of style inside.
+fn keep_job_placeholders(command: Command) -> Command {
+    command.mut_args(|arg| match arg.get_help().map(ToString::to_string) {
+        Some(help) => arg.help(help.replace("{n}", &format!("{{{Reset}n}}"))),
+        None => arg,
+    })
 }
 
 /// Moves the examples of a command, which are its `after_help`, before its usage.

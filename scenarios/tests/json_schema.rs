@@ -43,25 +43,33 @@ sometimes = []
 at_end = []
 "#;
 
-fn schema() -> Value {
+pub(crate) fn schema() -> Value {
     serde_json::from_str(&json_schema()).expect("the schema should be JSON")
+}
+
+/// Fails unless the file with this `name` in the directory of the manual has this `text`. With
+/// `UPDATE_EXPECT=1`, it writes the file first.
+pub(crate) fn assert_current(name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../docs")
+        .join(name);
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        std::fs::write(&path, text).expect("the file should be writable");
+    }
+    let committed = std::fs::read_to_string(&path).expect("the file should be readable");
+    assert!(
+        committed == text,
+        "docs/{name} is out of date; run this test with UPDATE_EXPECT=1"
+    );
 }
 
 #[test]
 fn the_committed_schema_is_current() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/scenario.schema.json");
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        std::fs::write(&path, json_schema()).expect("the file should be writable");
-    }
-    let committed = std::fs::read_to_string(&path).expect("the file should be readable");
-    assert!(
-        committed == json_schema(),
-        "docs/scenario.schema.json is out of date; run this test with UPDATE_EXPECT=1"
-    );
+    assert_current("scenario.schema.json", &json_schema());
 }
 
 /// Returns a schema and all those that it refers to or lists as alternatives.
-fn alternatives<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
+pub(crate) fn alternatives<'a>(root: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
     let target = schema["$ref"].as_str().and_then(|r| root.pointer(&r[1..]));
     let listed = ["anyOf", "allOf"].map(|keyword| schema[keyword].as_array());
     let nested = listed.into_iter().flatten().flatten().chain(target);

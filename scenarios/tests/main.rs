@@ -3,6 +3,7 @@
 mod docs;
 mod file_errors;
 mod json_schema;
+mod key_reference;
 mod replay;
 mod schedule;
 mod script;

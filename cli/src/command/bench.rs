@@ -17,7 +17,7 @@ use crate::args::Format;
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Run benchmarks on real servers
+/// Measure the throughput of a job queue on real servers
 #[derive(Debug, Subcommand)]
 pub(crate) enum Args {
     Claims(BenchClaims),

@@ -26,7 +26,7 @@ use crate::output::Output;
 /// that it starts itself, or a database that you have marked as disposable. To mark a database, end
 /// its name with `_rowlock`, or give it this comment:
 ///
-/// COMMENT ON DATABASE mydb IS 'rowlock: disposable'
+/// `COMMENT ON DATABASE mydb IS 'rowlock: disposable'`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -16,7 +16,7 @@ use crate::{args, config};
 
 /// Find race conditions and lost jobs in a worker or any other program
 ///
-/// Starts several instances of the program, and runs their SQL statements in different orders. They
+/// Starts several copies of the program, and runs their SQL statements in different orders. They
 /// connect to a simulated PostgreSQL, or to the database that --on names, through DATABASE_URL or
 /// the PG* or MYSQL_* variables. The program may exit or poll forever. It is run many times, so its
 /// calls to any service that you allow are repeated too.
@@ -27,17 +27,22 @@ use crate::{args, config};
 ///
 /// Any other check needs no change to the program. You can state what must never happen, with
 /// options such as --never and --at-end. If you do not, the result of every run is compared with
-/// the results of running the instances one after another. Work that is done twice or lost then has
+/// the results of running the copies one after another. Work that is done twice or lost then has
 /// the verdict `violated`. Any other difference has the verdict `review`, because it may be
 /// harmless.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
+#[command(
+    // These apply only to scenario files. They stay defined, so that their errors can say why.
+    mut_arg("variant", |arg| arg.hide(true)),
+    mut_arg("random", |arg| arg.hide(true)),
+    after_help = "\
 Examples:
   rowlock run --setup schema.sql --enqueue 'INSERT INTO job (id) VALUES ({n})' \\
       --handled 'job {n} handled' -- python worker.py
   rowlock run --setup shop.sql --never 'SELECT * FROM item WHERE n < 0' -- ./buy
   rowlock run --setup-command './manage.py migrate' --setup rows.sql -- ./task
-  rowlock run --setup schema.sql --request 'POST /orders' -- node server.js")]
+  rowlock run --setup schema.sql --request 'POST /orders' -- node server.js"
+)]
 pub(crate) struct Args {
     /// SQL that creates the initial state, as text or as the path of a file or a migrations directory
     /// (repeatable)
@@ -49,10 +54,9 @@ pub(crate) struct Args {
     /// Statement that inserts initial rows, after --setup (repeatable)
     #[arg(long, value_name = "SQL")]
     rows: Vec<String>,
-    // clap prints a line break in place of an `n` in braces.
-    /// SQL that adds one job, for workers that never exit. Write the letter n in curly braces where
-    /// the number of the job belongs. Rowlock then keeps the workers running, and gives them many
-    /// jobs in random orders of statements
+    /// SQL that adds one job, for workers that never exit. Write {n} where the number of the job
+    /// belongs. Rowlock then keeps the workers running, and gives them many jobs in random orders
+    /// of statements
     #[arg(
         long,
         value_name = "SQL",
@@ -62,14 +66,13 @@ pub(crate) struct Args {
     enqueue: Option<String>,
     /// Shell command that adds jobs, instead of --enqueue. It must keep running, and add one job
     /// for each line of its standard input, which is the number of that job. If the command
-    /// contains the letter n in curly braces, it instead runs once for each job, with the number in
-    /// that place
+    /// contains {n}, it instead runs once for each job, with the number in that place
     #[arg(long, value_name = "COMMAND", conflicts_with_all = ["enqueue", "request"], help_heading = "Workers")]
     enqueue_command: Option<String>,
-    /// Event that a worker reports when it has handled a job, with the letter n in curly braces in
-    /// place of the job's number. Rowlock then checks that no job is lost and that only a fault
-    /// repeats one, and shows the result for each kind of fault. A worker reports an event by
-    /// writing a line to the file that ROWLOCK_EVENT_FILE names
+    /// Event that a worker reports when it has handled a job, with {n} in place of the job's
+    /// number. Rowlock then checks that no job is lost and that only a fault repeats one, and shows
+    /// the result for each kind of fault. A worker reports an event by writing a line to the file
+    /// that ROWLOCK_EVENT_FILE names
     #[arg(
         long,
         value_name = "PATTERN",
@@ -81,8 +84,8 @@ pub(crate) struct Args {
     /// after every step (repeatable)
     #[arg(long, value_name = "SQL")]
     never: Vec<String>,
-    /// Query that must return no row once all instances have ended. For workers that never exit,
-    /// give a query for unfinished jobs; each episode waits until it returns no row, and fails if
+    /// Query that must return no row once all copies have ended. For workers that never exit, give
+    /// a query for unfinished jobs; each random run waits until it returns no row, and fails if
     /// that takes more than a simulated day (repeatable)
     #[arg(long, value_name = "SQL")]
     at_end: Vec<String>,
@@ -96,33 +99,32 @@ pub(crate) struct Args {
     /// (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_most_once: Vec<String>,
-    /// Event that the program must have reported by the time that all instances have ended. If the
-    /// pattern contains the letter n in curly braces, as in --enqueue, the event is required for
-    /// each job (repeatable)
+    /// Event that the program must have reported by the time that all copies have ended. If the
+    /// pattern contains {n}, as in --enqueue, the event is required for each job (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_least_once: Vec<String>,
-    /// Table or column to leave out when a result is compared with that of running the instances
-    /// one after another, such as a log (repeatable)
+    /// Table or column to leave out when a result is compared with that of running the copies one
+    /// after another, such as a log (repeatable)
     #[arg(long, value_name = "TABLE[.COLUMN]")]
     ignore: Vec<String>,
-    /// Number of concurrent instances of the program, or of copies of each --request [default: 2,
-    /// or 1 for several requests; if jobs are enqueued, some runs have 3]
+    /// Number of concurrent copies of the program, or of each --request [default: 2, or 1 for
+    /// several requests; if jobs are enqueued, some runs have 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     count: Option<u8>,
     /// Put a simulated connection pooler, like PgBouncer in transaction mode, between the program
-    /// and PostgreSQL. All instances then share N server connections
+    /// and PostgreSQL. All copies then share N server connections
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u8).range(0..=8))]
     pooler: u8,
-    /// Faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses an instance or slows
-    /// a reply, so that leases expire and timeouts fire. A `crash` ends an instance at once. A `drop`
+    /// Faults to inject, such as `delay,crash=2`, or `none`. A `delay` pauses a copy or slows a
+    /// reply, so that leases expire and timeouts fire. A `crash` ends a copy at once. A `drop`
     /// breaks a connection during a statement. A `kill` terminates a session on the server. An
     /// `outage` makes the database unavailable for a while. A `shutdown` sends SIGTERM. An `error`
-    /// makes the handler of --handled fail. The number is the maximum for one run, and is 1 if it is
-    /// left out [default: delay; with --handled, all kinds]
+    /// makes the handler of --handled fail. The number is the maximum for one run, and is 1 if it
+    /// is left out [default: delay; with --handled, all kinds]
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
-    /// Longest time for which a delay may pause an instance. The time is simulated, so the check
-    /// does not wait for it
+    /// Longest time for which a delay may pause a copy. The time is simulated, so the check does
+    /// not wait for it
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     max_delay: String,
     /// Service other than the database that the program may call, as HOST:PORT or a URL
@@ -136,8 +138,8 @@ pub(crate) struct Args {
     /// (repeatable)
     #[arg(long, value_name = "ADDRESS")]
     trust_service: Vec<String>,
-    /// Let the program connect to any network address. By default, it can reach only its database
-    /// and the services that you name
+    /// Let the program connect to any network address, including those of your own databases. By
+    /// default, it can reach only its database and the services that you name
     #[arg(long)]
     allow_network: bool,
     /// Allow the program to exit with a status other than 0. By default, that can fail the check
@@ -155,8 +157,8 @@ pub(crate) struct Args {
         help_heading = "Web applications"
     )]
     header: Vec<String>,
-    /// Send all requests to one instance of the program. By default, each request goes to its own
-    /// instance, as behind a load balancer
+    /// Send all requests to one copy of the program. By default, each request goes to its own copy,
+    /// as behind a load balancer
     #[arg(long, requires = "request", help_heading = "Web applications")]
     single_server: bool,
     /// The program and its arguments, after all options of Rowlock

@@ -20,7 +20,22 @@ use crate::output::Output;
 /// name without a password, and only from this machine. Without a command, it prints its URL and
 /// runs until Ctrl-C. With a command, it sets DATABASE_URL and the PG* or MYSQL_* variables, runs
 /// the command, and exits with the command's status.
+///
+/// Use it to find out whether the simulator supports your driver, your migrations and your queries.
+/// It executes statements as they arrive, and tries no other orders. A statement that it does not
+/// support fails with a message that starts with `rowlock: not modeled`, and is also printed once on
+/// standard error. `rowlock run` can still check such a program, if a real server is installed.
+///
+/// `CREATE DATABASE` creates a separate, empty database, as Django's test runner requires. Any other
+/// name leads to the database that --setup has filled.
+///
+/// On Linux, only you and root can connect to the port. On macOS, every user of the machine can, unless
+/// you pass --socket.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock serve --setup schema.sql -- npm test
+  rowlock serve --on sim:mysql --port 3307")]
 pub(crate) struct Args {
     /// TCP port on 127.0.0.1 [default: a free port]
     #[arg(long, value_name = "N")]
@@ -38,8 +53,8 @@ pub(crate) struct Args {
     /// Database to simulate: sim:postgres, sim:mysql or sim:mariadb, optionally with a version
     #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
     on: String,
-    /// Let the command connect to any network address. By default, it can reach only the simulated
-    /// database
+    /// Let the command connect to any network address, including those of your own databases. By
+    /// default, it can reach only the simulated database. A debugger needs this option too
     #[arg(long, requires = "command")]
     allow_network: bool,
     /// Command to run, with its arguments

@@ -32,6 +32,13 @@ use crate::output::Output;
 ///
 /// With `--against`, it compares the output with that of another server. Because the output of a
 /// real server can vary, a permutation matches if any of several runs there has the same output.
+///
+/// To search all orders of a spec's sessions instead, give the file to `rowlock check`. Each session
+/// then becomes a process that continues after an error, and the teardown is not run. The order of a
+/// permutation is ignored, but each distinct choice of steps is checked separately. The clock can
+/// advance once per run, so that one timeout can expire. An error in any order violates one of the
+/// properties `no deadlock`, `no serialization failure`, `no lock failure`, `no cancelled statement` and
+/// `no other error`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -3,8 +3,8 @@
 use clap::{Arg, Command};
 
 /// The commands that `rowlock -h` lists.
-pub(super) const COMMANDS: [&str; 8] = [
-    "scan", "accept", "run", "check", "replay", "show", "list", "locks",
+pub(super) const COMMANDS: [&str; 9] = [
+    "run", "check", "replay", "bench", "scan", "accept", "show", "list", "locks",
 ];
 
 /// The ID of an argument, and its summary.
@@ -44,25 +44,25 @@ const RUN: &[Entry] = &[
     ("setup_command", "Shell command that creates the tables"),
     ("rows", "Statement that inserts initial rows"),
     ("request", "HTTP request to send, as 'METHOD PATH [BODY]'"),
-    ("header", "Header of every request, as 'NAME: VALUE'"),
     (
         "enqueue",
         "SQL that adds a job, for workers that never exit",
     ),
     (
+        "enqueue_command",
+        "Shell command that adds jobs, instead of --enqueue",
+    ),
+    (
         "handled",
         "Event that a worker reports for each handled job",
     ),
+    ("faults", "Faults to inject, such as delay,crash or none"),
     (
         "count",
-        "Number of concurrent instances, or of copies of a request",
+        "Number of concurrent copies of the program or request",
     ),
     ("never", "Query that must never return a row"),
     ("at_end", "Query that must return no row at the end"),
-    (
-        "ignore",
-        "Table or column to leave out when results are compared",
-    ),
     (
         "update_baseline",
         "Accept all findings, so that only new ones fail",

@@ -1,7 +1,7 @@
 //! The JSON Schema of scenario files, for completion and validation in editors.
 //!
 //! The types in this module describe a file as it is written, and their doc comments are the texts
-//! that an editor shows. The parser reads a file key by key instead, so that it can report every
+//! that an editor shows and that `docs/reference/keys.md` lists. The parser reads a file key by key instead, so that it can report every
 //! error with its position. `tests/json_schema.rs` fails if the two disagree about a key, its type
 //! or its range.
 //!
@@ -82,15 +82,18 @@ struct Variant {
 
 #[derive(JsonSchema)]
 struct CaseKeys {
-    /// The databases to check, each with an optional version.
+    /// The databases to check, each with an optional version. The file or each of its variants must
+    /// have this key.
     databases: Option<Vec<Database>>,
     /// The isolation levels to check, or a table of them by database. The default is the server's.
     isolation: Option<Levels>,
-    /// An SQL file or a migrations directory, relative to this file, that runs before `setup`.
+    /// SQL files or migrations directories, relative to this file, that run before `setup`.
     setup_file: Option<Scripts>,
-    /// The SQL that creates the initial state, as text or as the path of a file or a migrations directory.
+    /// The SQL that creates the initial state, as text or as the path of a file or a migrations
+    /// directory. Text is sent as one multi-statement query.
     setup: Option<Scripts>,
-    /// A program, with its arguments, that runs before `setup_file` and `setup`.
+    /// A program, with its arguments, that runs before `setup_file` and `setup`. Like a `command`,
+    /// it needs `--allow-programs`.
     setup_command: Option<Vec<String>>,
     /// In place of `setup_command`, `setup_file` and `setup`: programs, files and scripts in any order.
     setup_step: Option<Vec<SetupStep>>,
@@ -101,7 +104,7 @@ struct CaseKeys {
     /// Instead of `enqueue`: a program, with its arguments, that adds jobs. It must keep running,
     /// and add one job for each line of its standard input, which is the number of that job. If an
     /// argument contains `{n}`, the program instead runs once for each job, with the number in that
-    /// place.
+    /// place. Like a `command`, it needs `--allow-programs`.
     enqueue_command: Option<Vec<String>>,
     /// The event that a worker reports when it has handled a job, such as `"job {n} handled"`.
     /// Rowlock then checks that no job is lost and that only a fault repeats one, by default under
@@ -127,10 +130,11 @@ struct CaseKeys {
     granularity: Option<Granularity>,
     /// Puts a simulated connection pooler, like PgBouncer in transaction mode, in front of
     /// PostgreSQL. The processes share this number of server connections. The default, 0, means no
-    /// pooler.
+    /// pooler. A process behind a pooler can have neither `connect` nor its own `isolation`.
     #[schemars(range(min = 0, max = 8))]
     pooler: Option<u32>,
-    /// Whether `UPDATE` counts matched instead of changed rows on MySQL and MariaDB.
+    /// Whether `UPDATE` counts matched instead of changed rows on MySQL and MariaDB, as many
+    /// drivers request. The default is `false`.
     found_rows: Option<bool>,
     /// Whether the scenario may pass even if its processes never wait for or conflict with each
     /// other. By default, it then has the verdict `vacuous`, because it has probably tested
@@ -159,8 +163,7 @@ struct CaseKeys {
     /// Named queries that a `pinned` schedule can run between two of its actions, for example to
     /// look at `pg_locks`.
     observer: Option<Vec<Observer>>,
-    /// Pinned schedules: fixed orders of steps, written by hand, with the expected outcome of each
-    /// step.
+    /// Pinned schedules: fixed orders of steps, with the expected outcome of each step.
     pinned: Option<Vec<Pinned>>,
     /// The expected verdicts, such as `"violated: NAME"`. Each key is a database, optionally with
     /// an isolation level, as in `"postgres/read committed"`. The default is `"holds"`, which means
@@ -186,7 +189,8 @@ struct Bounds {
     drops: Option<Bound>,
     /// The number of times per run that the clock may jump ahead to a time at which something
     /// changes, such as the end of a lease. The default is 1 if a step compares a time with the
-    /// clock, 2 if it uses a window of time such as the current hour, and otherwise 0.
+    /// clock, 2 if it uses a window of time such as the current hour, and otherwise 0. It does not
+    /// apply to a process with a `command`.
     clock: Option<Bound>,
     /// The number of times that each process may stop waiting for a step that has `cancel = true`,
     /// as after a timeout in the client. The default is 0.
@@ -195,19 +199,21 @@ struct Bounds {
     /// `retry`, including the first time. The default, 0, means unlimited.
     rounds: Option<Bound>,
     /// The number of `sleep` steps that each process may finish in one run without counting against
-    /// `clock`. The default is 2.
+    /// `clock`. The default is 2. It does not apply to a process with a `command`.
     sleeps: Option<Bound>,
-    /// The number of times per run that a statement may be paused partway through, so that other
-    /// sessions can run. The default is 2.
+    /// The number of times per run that a statement may be interrupted partway through, so that
+    /// other sessions can run. The default is 2.
     preemptions: Option<Bound>,
     /// For processes with a `command`: the number of delays per run. A delay is a pause of a
     /// program, a reply so slow that the program's own timeout fires, or a reply that arrives
     /// before the reply to an earlier statement of the same program. The default is 1, and more if
-    /// the search stays short.
+    /// the search stays short. On SQLite, it is 1 only if something can expire.
     delays: Option<Bound>,
     /// The faults to inject, such as `"delay,crash=2"`, or `"none"`. The kinds are `delay`,
-    /// `crash`, `drop`, `kill`, `outage`, `shutdown` and `error`. It cannot be combined with `delays`,
-    /// `crashes`, `drops` or `kills`.
+    /// `crash`, `drop`, `kill`, `outage`, `shutdown` and `error`. It cannot be combined with
+    /// `delays`, `crashes`, `drops` or `kills`. A kind that the list omits is not injected. If a
+    /// file has `handled` and none of these five keys, all kinds are injected. `outage`, `shutdown`
+    /// and `error` need a process with a `command`, and `error` also needs `handled`.
     faults: Option<String>,
     /// The longest time for which a process with a `command` may be paused, such as `"20s"`. For a
     /// process with steps, a server timeout that it sets, such as `lock_timeout`, expires without
@@ -215,10 +221,11 @@ struct Bounds {
     max_delay: Option<String>,
 }
 
+/// A client of the database. It has exactly one of the keys `step`, `sql_file`, `command` and `actor`.
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct Process {
-    /// Letters, digits, `_` and `-`, starting with a letter.
+    /// The name, made of letters, digits, `_` and `-`. It starts with a letter.
     name: String,
     /// The number of identical processes. The default is 1.
     #[schemars(range(min = 1, max = 16))]
@@ -227,7 +234,7 @@ struct Process {
     sessions: Option<SessionNumber>,
     /// The isolation level of this process, in place of the one that is being checked.
     isolation: Option<Level>,
-    /// A script that is sent on each new session.
+    /// A script that is sent on each new session, such as `SET lock_timeout = '1s'`.
     connect: Option<Sql>,
     /// How far the clock of the process is ahead of the server's, such as `"+20s"` or `"-500ms"`.
     skew: Option<String>,
@@ -241,26 +248,30 @@ struct Process {
     /// The steps, in order.
     step: Option<Vec<Step>>,
     /// An SQL file or a migrations directory, relative to this file. Each statement is a step.
+    /// Unlike `setup_file`, it puts no transaction around a file.
     sql_file: Option<Scripts>,
-    /// An unmodified program to run instead of steps, with its arguments.
+    /// An unmodified program to run instead of steps, with its arguments. It runs in the directory
+    /// of this file, without a shell, and only if you pass `--allow-programs`.
     command: Option<Vec<String>>,
     /// With `command`: whether the program may exit with a status other than 0.
     may_fail: Option<bool>,
-    /// With `command`: whether the program may connect to any network address. By default, it can
-    /// reach only its database and the services that are named here.
+    /// With `command`: whether the program may connect to any network address, including those of
+    /// your own databases. By default, it can reach only its database and the services that are
+    /// named here.
     allow_network: Option<bool>,
     /// With `command`: the services other than the database that the program may call, each as
-    /// `HOST:PORT` or a URL. Plain HTTP calls to localhost are tried in different orders, like SQL
-    /// statements. With any other call, a check that finds no bug is `incomplete`.
+    /// `HOST:PORT`, a URL or the absolute path of a Unix socket. Plain HTTP calls to localhost are
+    /// tried in different orders, like SQL statements. With any other call, a check that finds no
+    /// bug is `incomplete`.
     allow_services: Option<Vec<String>>,
     /// With `command`: the services that the program may call freely, because you trust that they
-    /// do not affect the result, each as `HOST:PORT` or a URL. Their calls are not checked.
+    /// do not affect the result, in the same form as `allow_services`. Their calls are not checked.
     trust_services: Option<Vec<String>>,
     /// Makes the program an HTTP server, and lists the concurrent requests to send to it. It must
     /// listen on the port in the variable `PORT`, which also replaces `{port}` in `command`.
     request: Option<Vec<HttpRequest>>,
-    /// Whether one instance of the program gets all requests. By default, each request goes to its
-    /// own instance, as behind a load balancer.
+    /// Whether one copy of the program gets all requests. By default, each request goes to its own
+    /// copy, as behind a load balancer.
     single_server: Option<bool>,
     /// The name of Rust code that is built into Rowlock, such as `"lease-worker"`, to run instead
     /// of steps.
@@ -282,6 +293,8 @@ struct HttpRequest {
     body: Option<String>,
 }
 
+/// A step of a process. It has exactly one of the keys `sql`, `batch`, `sleep`, `close`, `app`,
+/// `signal`, `wait_for` and `choose`.
 #[derive(JsonSchema)]
 #[schemars(deny_unknown_fields)]
 struct Step {
@@ -342,23 +355,26 @@ struct StepKeys {
     first: Option<bool>,
     /// An expression. The step is skipped unless it is true.
     when: Option<String>,
-    /// Assigns expressions to variables after the step succeeds.
+    /// Assigns expressions to variables after the step succeeds, in the order of the file.
     set: Option<BTreeMap<String, String>>,
     /// The session that sends the statement. The default is 1.
     session: Option<SessionNumber>,
     /// The classes of errors after which the process rolls back and starts again from its first
     /// step.
     retry: Option<Vec<ErrorClassName>>,
-    /// The error classes after which only this step is sent again.
+    /// The error classes after which only this step is sent again. On PostgreSQL, that works only
+    /// outside a transaction block, because an error aborts the whole transaction.
     retry_statement: Option<Vec<ErrorClassName>>,
-    /// With `retry_statement`: the maximum number of times that the step is sent.
+    /// With `retry_statement`: the maximum number of times that the step is sent, including the
+    /// first.
     #[schemars(range(min = 1, max = 1000))]
     attempts: Option<u32>,
     /// What happens after an error that is not retried: `"stop"`, the default, ends the process,
     /// and `"continue"` runs the next step.
     on_error: Option<OnError>,
     /// Whether the process may stop waiting for the result, as after a timeout in the client. The
-    /// server still finishes the statement. `bounds.cancels` limits how often this happens.
+    /// server still finishes the statement. The step then has the error class
+    /// `cancelled-by-client`. `bounds.cancels` limits how often this happens, and is 0 by default.
     cancel: Option<bool>,
 }
 
@@ -396,7 +412,8 @@ struct AtEnd {
     /// occurs each time that it is true.
     event: Option<String>,
     /// Instead of `event`: a pattern, such as `"job * handled"`, for a line that a program writes
-    /// to the file that `ROWLOCK_EVENT_FILE` names. `*` stands for any word.
+    /// to the file that `ROWLOCK_EVENT_FILE` names. `*` stands for any word. If the pattern has
+    /// `{n}` in place of the number of a job, the property applies to each job separately.
     report: Option<String>,
     /// The number of times that the event must occur per run.
     at_least: Option<Count>,
