@@ -37,7 +37,7 @@ fn each_run_changes_its_own_copies_of_the_files() {
     assert_reports(
         &run(project.path(), &options, &command),
         0,
-        &[" holds ", "/made,"],
+        &["  holds", "/made,"],
     );
     let options = ["--count=1", "--never-reports=done"];
     let command = format!("({worker}) && mkdir once && echo done >&3");
@@ -79,7 +79,7 @@ fn without_user_namespaces_private_files_behave_like_real_ones() {
     assert_reports(
         &run_without(SYS_unshare, &["run", "--count=1"], &command),
         0,
-        &[" holds "],
+        &["  holds"],
     );
     assert_eq!(snapshot(), before);
 }
@@ -103,7 +103,7 @@ fn without_user_namespaces_a_denied_change_is_named() {
     assert_reports(&check(indirect), 3, &[&denied]);
     // A program that starts without that change is checked.
     assert_reports(&check(format!("touch {path}; {worker}")), 0, &[&denied]);
-    assert_reports(&check(format!("mktemp -d && {worker}")), 0, &[" holds "]);
+    assert_reports(&check(format!("mktemp -d && {worker}")), 0, &["  holds"]);
     fs::remove_dir(&path).unwrap();
 
     // Landlock covers neither the mode of a file nor its flags.
@@ -139,7 +139,7 @@ fn a_signal_reaches_only_the_program() {
         let command = format!("({worker}); sleep 9 & kill -CONT {receiver}; true");
         run(directory().path(), &["--count=1"], &command)
     };
-    assert_reports(&check("$!"), 0, &[" holds "]);
+    assert_reports(&check("$!"), 0, &["  holds"]);
     assert_reports(
         &check(&std::process::id().to_string()),
         3,

@@ -100,7 +100,11 @@ fn every_format_states_the_scope_of_holds() {
             let arguments = format!("check {paths} --variant fixed --format {format}");
             let Finished { code, stdout, .. } = rowlock(&directory, &arguments);
             assert_eq!(code, 0, "{stdout}");
-            for part in ["PostgreSQL 18", "1 crash", "2 preemptions"] {
+            for part in [
+                "PostgreSQL 18",
+                "1 crash",
+                "statements interrupted up to twice",
+            ] {
                 assert!(
                     stdout.contains(part),
                     "{arguments}: no `{part}` in:\n{stdout}"

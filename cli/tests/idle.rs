@@ -6,9 +6,19 @@ const CLAIM: &str = "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n";
 
 /// Checks two workers without delays, and returns the exit code with the output on one line.
 fn check(property: &str, worker: &str) -> (i32, String) {
-    let options = [property, "--faults=none", "--budget=4000"];
+    check_with(&[property], worker)
+}
+
+fn check_with(options: &[&str], worker: &str) -> (i32, String) {
+    let options = [options, &["--faults=none", "--budget=4000"]].concat();
     let (code, text) = run(directory().path(), &options, &shell_command(worker));
     (code, Vec::from_iter(text.split_whitespace()).join(" "))
+}
+
+/// Asserts that a random run, and not the search of all orders, finds a violation of `property`.
+fn assert_fails_in_a_random_run(property: &str, worker: &str) {
+    let checked = check_with(&[property, "-v"], worker);
+    assert_reports(&checked, 1, &["found in random run"]);
 }
 
 /// Asserts that a true property does not get `holds`, because the search never saw `statement`.
@@ -45,8 +55,7 @@ fn a_worker_that_stops_before_its_first_poll_does_not_pass() {
     let register = "UPDATE counter SET due = now()";
     let worker =
         format!("stop-when-idle; {register}; sleep 5; {register}; {CLAIM}; report claimed");
-    let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
-    assert_reports(&checked, 1, &["found in episode"]);
+    assert_fails_in_a_random_run("--never=SELECT n FROM counter WHERE n = 1", &worker);
     assert_stops_before(&worker, CLAIM);
 }
 
@@ -54,8 +63,7 @@ fn a_worker_that_stops_before_its_first_poll_does_not_pass() {
 fn a_heartbeat_before_the_first_poll_does_not_let_a_worker_pass() {
     let beat = "UPDATE counter SET due = now()";
     let worker = format!("stop-when-idle; {beat}; after 12 {CLAIM}; sleep 5; again");
-    let checked = check("--never=SELECT n FROM counter WHERE n = 1", &worker);
-    assert_reports(&checked, 1, &["found in episode"]);
+    assert_fails_in_a_random_run("--never=SELECT n FROM counter WHERE n = 1", &worker);
     assert_stops_before(&worker, CLAIM);
 }
 
@@ -64,8 +72,7 @@ fn a_worker_that_abandons_a_batch_of_jobs_does_not_pass() {
     let finish = "UPDATE counter SET n = n + 1";
     let job = format!("sleep 1; {finish}");
     let worker = format!("stop-when-idle; {CLAIM}; poll 5; {job}; {job}; again");
-    let checked = check("--never=SELECT n FROM counter WHERE n > 1", &worker);
-    assert_reports(&checked, 1, &["found in episode"]);
+    assert_fails_in_a_random_run("--never=SELECT n FROM counter WHERE n > 1", &worker);
     assert_stops_before(&worker, finish);
 }
 
@@ -104,7 +111,7 @@ fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit(
     let worker = shell_command(&format!("{CLAIM}; sleep 1; stop-when-idle; {work}"));
     let with = |repeats: &str, most: u32| {
         let never = format!("--never=SELECT n FROM counter WHERE n > {most}");
-        let options = [&never, "--count=1", "--faults=none", repeats];
+        let options = [&never, "--count=1", "--faults=none", "-v", repeats];
         run(directory().path(), &options, &worker)
     };
     assert_reports(
@@ -112,10 +119,18 @@ fn a_loop_with_equal_replies_is_stopped_only_with_a_note_and_at_the_users_limit(
         0,
         &["`--program-repeats`"],
     );
-    assert_reports(&with("--program-repeats=10", 15), 1, &["found in episode"]);
+    assert_reports(
+        &with("--program-repeats=10", 15),
+        1,
+        &["found in random run"],
+    );
     let searched = with("--program-repeats=20", 15);
     assert_reports(&searched, 1, &["violated"]);
-    assert!(!searched.1.contains("found in episode"), "{}", searched.1);
+    assert!(
+        !searched.1.contains("found in random run"),
+        "{}",
+        searched.1
+    );
 }
 
 #[test]
@@ -129,10 +144,10 @@ fn workers_that_can_keep_each_other_busy_are_run_in_episodes() {
     let finish = "UPDATE counter SET due = now() + interval '1 year'";
     let worker =
         format!("stop-when-idle; {contend}; {lease}; poll 30; report handled; {finish}; again");
-    let options = ["--at-most-once=handled", "--program-repeats=3"];
+    let options = ["--at-most-once=handled", "--program-repeats=3", "-v"];
     let (code, text) = run(directory().path(), &options, &shell_command(&worker));
     let checked = (code, Vec::from_iter(text.split_whitespace()).join(" "));
-    assert_reports(&checked, 1, &["happened twice", "found in episode"]);
+    assert_reports(&checked, 1, &["happened twice", "found in random run"]);
 }
 
 #[test]

@@ -80,10 +80,10 @@ fn setup_commands_and_served_commands_are_restricted() {
     );
     assert_reports(&serve("--port=0"), 1, &expected);
     assert!(listener.accept().is_err());
-    assert_reports(&set_up(&connect, "--allow-network"), 0, &[" holds "]);
+    assert_reports(&set_up(&connect, "--allow-network"), 0, &["  holds"]);
     assert_reports(&serve("--allow-network"), 0, &[]);
     let service = format!("--allow-service={}", listener.local_addr().unwrap());
-    assert_reports(&set_up(&connect, &service), 0, &[" holds "]);
+    assert_reports(&set_up(&connect, &service), 0, &["  holds"]);
     assert!(listener.accept().is_ok() && listener.accept().is_ok());
 }
 

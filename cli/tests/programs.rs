@@ -299,7 +299,7 @@ fn built_in_checks_apply_without_a_property() {
     );
     let locked = LOST_UPDATE.replace("FROM counter", "FROM counter FOR UPDATE");
     let fixed = run(directory.path(), &[], &shell_command(&locked));
-    assert_reports(&fixed, 0, &[" holds ", "threads of programs not explored"]);
+    assert_reports(&fixed, 0, &["  holds", "threads of programs not explored"]);
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn a_sqlite_file_is_not_supported_as_the_only_database() {
     assert_reports(
         &run(&format!("echo row >>store; {worker}")),
         0,
-        &[" holds "],
+        &["  holds"],
     );
     let content = fs::read_to_string(directory.path().join("store")).unwrap();
     assert_eq!(content, "SQLite format 3\0");
@@ -361,7 +361,7 @@ fn a_row_that_is_claimed_twice_is_for_review_only_if_a_serial_run_refuses() {
     let ignoring = check("refuse-unless-row", "", &["--ignore", "counter.due"]);
     assert_reports(&ignoring, 6, &expected);
     for guard in ["", " WHERE due IS NULL"] {
-        assert_reports(&check("exit-unless-row", guard, &[]), 0, &[" holds "]);
+        assert_reports(&check("exit-unless-row", guard, &[]), 0, &["  holds"]);
     }
 }
 
@@ -390,7 +390,7 @@ fn a_program_without_timers_or_random_choices_gets_no_note() {
     let command = shell_command("UPDATE counter SET n = n + 1, owner = :uuid, due = :due");
     let options = ["--at-end", "SELECT n FROM counter WHERE n <> 2"];
     let checked = run(directory().path(), &options, &command);
-    assert_reports(&checked, 0, &[" holds "]);
+    assert_reports(&checked, 0, &["  holds"]);
     assert!(!checked.1.contains("note:"), "{}", checked.1);
 }
 

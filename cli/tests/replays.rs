@@ -110,7 +110,7 @@ fn a_job_that_is_recovered_after_the_saved_steps_is_not_lost() {
     ];
     let failed = Failed::check(options, worker);
     let recovering = worker.replace("9 years", "5 hours");
-    let replayed = failed.replay(&[], &recovering);
+    let replayed = failed.replay(&["-v"], &recovering);
     assert_reports(&replayed, 3, &["no longer fails"]);
     let (before, _) = replayed.1.rsplit_once(" steps").unwrap();
     let steps = before.rsplit(' ').next().unwrap().replace(',', "");

@@ -34,7 +34,7 @@ fn check(service: &str, options: &[&str], statements: &str) -> (i32, String) {
 fn each_instance_gets_a_recorded_response_of_its_own() {
     let duplicates = "--never=SELECT n FROM counter GROUP BY n HAVING count(*) > 1";
     let statements = "call POST /ids; INSERT INTO counter VALUES (:last); SELECT * FROM counter";
-    assert_reports(&check(&stub(), &[duplicates], statements), 0, &[" holds "]);
+    assert_reports(&check(&stub(), &[duplicates], statements), 0, &["  holds"]);
 }
 
 #[test]
@@ -48,14 +48,14 @@ fn a_call_is_repeated_after_a_crash_unless_it_has_an_idempotency_key() {
         let options = ["--at-most-once=POST * *", faults];
         check(&service, &options, &statements)
     };
-    assert_reports(&charge("", "--faults=delay"), 0, &[" holds "]);
+    assert_reports(&charge("", "--faults=delay"), 0, &["  holds"]);
     let repeated = charge("", "--faults=delay,crash");
     assert_reports(&repeated, 1, &["happened twice for `POST /charges"]);
     assert!(repeated.1.contains("`POST /charges?api_key=***"));
     assert_reports(
         &charge("invoice-1", "--faults=delay,crash"),
         0,
-        &[" holds "],
+        &["  holds"],
     );
     assert_reports(
         &charge(":uuid", "--faults=delay,crash"),
@@ -68,9 +68,13 @@ fn a_call_is_repeated_after_a_crash_unless_it_has_an_idempotency_key() {
 fn a_worker_that_stops_as_idle_before_its_call_does_not_pass() {
     let worker = "stop-when-idle; UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; poll 5; \
                   sleep 1; call POST /charges; UPDATE counter SET n = :last; again";
-    let options = ["--never=SELECT n FROM counter WHERE n > 1", "--faults=none"];
+    let options = [
+        "--never=SELECT n FROM counter WHERE n > 1",
+        "--faults=none",
+        "-v",
+    ];
     let checked = check(&stub(), &options, worker);
-    assert_reports(&checked, 1, &["found in episode", "/charges"]);
+    assert_reports(&checked, 1, &["found in random run", "/charges"]);
 }
 
 #[test]
@@ -78,7 +82,7 @@ fn a_get_is_no_event_and_must_not_depend_on_other_calls() {
     let service = stub();
     let options = ["--count=1", "--never-reports=GET *"];
     let read = check(&service, &options, "call GET /last; SELECT :last");
-    assert_reports(&read, 0, &[" holds "]);
+    assert_reports(&read, 0, &["  holds"]);
     let both = check(&service, &options, "call GET /last; call POST /a; SELECT 1");
     assert_reports(&both, 3, &["depends on the state of the service"]);
 }
@@ -112,7 +116,7 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
     let expected = [&*unscheduled, "--trust-service"];
     assert_reports(&with("--allow-service"), 3, &expected);
     let ignored = format!("{address} not explored");
-    assert_reports(&with("--trust-service"), 0, &[" holds ", &ignored]);
+    assert_reports(&with("--trust-service"), 0, &["  holds", &ignored]);
 
     let socket = directory.path().join("cache.sock");
     let _listener = UnixListener::bind(&socket).unwrap();
@@ -123,7 +127,7 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
         run(directory.path(), &options, &command)
     };
     assert_reports(&with("--allow-service"), 3, &["cannot reorder: cache.sock"]);
-    assert_reports(&with("--trust-service"), 0, &[" holds "]);
+    assert_reports(&with("--trust-service"), 0, &["  holds"]);
     let denied = run(directory.path(), &["--count=1"], &command);
     assert_reports(&denied, 3, &["denied access to cache.sock"]);
 }

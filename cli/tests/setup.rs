@@ -271,7 +271,7 @@ fn reports_name_the_statements_of_a_migration_by_their_lines() {
 fn a_migration_that_always_fails_before_its_end_is_vacuous() {
     let sql = "BEGIN;\nALTER TABLE a ADD n int NOT NULL;\nALTER TABLE b ADD n int;\nCOMMIT;";
     let text = check_migration(sql, "no deadlock", 3);
-    let reason = "vacuous: `ALTER TABLE a ADD n int NOT NULL` at m.sql:2 never succeeds, so the rest of \
+    let reason = "vacuous (nothing was tested): `ALTER TABLE a ADD n int NOT NULL` at m.sql:2 never succeeds, so the rest of \
                   `m` never runs: 23502";
     assert_contains(&text, reason);
     assert_eq!(text.matches("23502").count(), 1, "{text}");
@@ -581,7 +581,10 @@ fn a_migration_whose_last_step_always_fails_does_not_hold() {
                 process = [{ name = 'm', step = [{ sql = 'ALTER TABLE u ADD UNIQUE (n)' }] }, \
                 { name = 'r', step = [{ sql = 'INSERT INTO u VALUES (2)' }] }]";
     let output = rowlock(project(&[("m.toml", text)]), &["check", "m.toml"], 3);
-    assert_contains(&output, "vacuous: `step1` never succeeds");
+    assert_contains(
+        &output,
+        "vacuous (nothing was tested): `step1` never succeeds",
+    );
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_program_that_waits_for_a_paused_one_is_not_taken_to_poll_forever() {
     let worker = shell_command("SELECT 1 WHERE pg_try_advisory_lock(1); poll 1; SELECT 2");
     let options = ["--never=SELECT WHERE false", "--faults=delay=1"];
     let checked = run(directory().path(), &options, &worker);
-    assert_reports(&checked, 0, &[" holds ", "wakes up many times"]);
+    assert_reports(&checked, 0, &["  holds", "wakes up many times"]);
 }
 
 #[test]
@@ -245,7 +245,10 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
         let request = shell_command(&format!("{reads}{last}"));
         run(directory().path(), &[property], &request)
     };
-    let stamps = check(never, "UPDATE counter SET due = now(), owner = :uuid");
+    let stamping = shell_command(&format!(
+        "{reads}UPDATE counter SET due = now(), owner = :uuid"
+    ));
+    let stamps = run(directory().path(), &[never, "-v"], &stamping);
     assert_reports(&stamps, 0, &["pauses only for", " 3 program runs"]);
     let own_stamps = check(never, "UPDATE counter SET due = :now::timestamptz");
     assert_reports(&own_stamps, 0, &["pauses only for"]);
@@ -363,7 +366,7 @@ fn a_timeout_in_the_client_fires_although_the_statement_takes_effect() {
     let retries_later = check("SELECT 1; SELECT 2; retry-after 5 UPDATE counter SET n = n + 1");
     assert_reports(&retries_later, 1, &["its query returned 1 row: (2)"]);
     let is_idempotent = check("SELECT 1; retry-after 5 UPDATE counter SET n = 1");
-    assert_reports(&is_idempotent, 0, &[" holds "]);
+    assert_reports(&is_idempotent, 0, &["  holds"]);
     let gives_up = check("SELECT 1; within 0.5 UPDATE counter SET n = 1; SELECT 2");
     assert_reports(&gives_up, 0, &["after a timeout in some runs"]);
 }
@@ -377,7 +380,7 @@ fn a_pause_makes_another_instance_reach_the_timeout_that_it_has_set() {
         ));
         let options = ["--at-end=SELECT n FROM counter WHERE n <> 2"];
         let checked = run(directory().path(), &options, &worker);
-        assert_reports(&checked, 0, &[" holds ", "after a timeout in some runs"]);
+        assert_reports(&checked, 0, &["  holds", "after a timeout in some runs"]);
     }
 }
 
@@ -404,12 +407,16 @@ fn a_program_may_connect_anew_for_every_statement() {
     let round = "SELECT 1; reconnect; ".repeat(5) + "sleep 1; ";
     let worker = shell_command(&(round.repeat(42) + "SELECT 2"));
     let checked = check_alone(&worker, "end", &["--faults=none"]);
-    assert_reports(&checked, 0, &[" holds "]);
+    assert_reports(&checked, 0, &["  holds"]);
     // Without a sleep, the server could notice the closed connections in many orders, none of which matters.
     let rounds = (0..210).map(|n| format!("SELECT {n}; reconnect; "));
     let worker = shell_command(&(String::from_iter(rounds) + "SELECT 2"));
-    let checked = check_alone(&worker, "end", &["--faults=none", "--max-states=1500"]);
-    assert_reports(&checked, 0, &[" holds ", "211 statements"]);
+    let checked = check_alone(
+        &worker,
+        "end",
+        &["--faults=none", "--max-states=1500", "-v"],
+    );
+    assert_reports(&checked, 0, &["  holds", "211 statements"]);
 }
 
 #[test]
@@ -547,7 +554,7 @@ fn a_notification_wakes_a_listener() {
     let worker = shell_command("LISTEN jobs; NOTIFY jobs; await; await; report woken twice");
     let options = ["--at-least-once", "woken twice"];
     let woken = run(directory().path(), &options, &worker);
-    assert_reports(&woken, 0, &[" holds "]);
+    assert_reports(&woken, 0, &["  holds"]);
 }
 
 #[test]

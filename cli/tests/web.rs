@@ -135,7 +135,7 @@ fn a_mutex_protects_only_a_single_server() {
     ];
     assert_reports(&send(&[&locked], &NO_LOST_UPDATE), 1, &expected);
     let single = send_to_single_server(&[&locked], NO_LOST_UPDATE);
-    assert_reports(&single, 0, &[" holds ", "2 requests on a single server"]);
+    assert_reports(&single, 0, &["  holds", "2 requests on a single server"]);
     let unlocked = send_to_single_server(&[INCREMENT], NO_LOST_UPDATE);
     assert_reports(&unlocked, 1, &["violated: at end"]);
 }
@@ -160,7 +160,7 @@ fn statements_after_the_response_are_explored() {
     let body = "header; BEGIN; UPDATE counter SET n = n + 1; respond 201; COMMIT";
     let options = [&NO_LOST_UPDATE[..], &["--header", "X-Key: 7"]].concat();
     let checked = send(&[body], &options);
-    assert_reports(&checked, 0, &[" holds ", "2 requests on separate replicas"]);
+    assert_reports(&checked, 0, &["  holds", "2 requests on separate replicas"]);
     assert!(!checked.1.contains("note:"), "{}", checked.1);
 }
 
@@ -170,7 +170,7 @@ fn a_redirect_is_noted_unless_the_request_changed_rows() {
     let ignored = send(&["SELECT n FROM counter; respond 302"], &options);
     assert_reports(&ignored, 3, &["responded to POST / with 302"]);
     let handled = send(&["UPDATE counter SET n = n + 1; respond 302"], &options);
-    assert_reports(&handled, 0, &[" holds "]);
+    assert_reports(&handled, 0, &["  holds"]);
     assert!(!handled.1.contains("note:"), "{}", handled.1);
 }
 
@@ -181,7 +181,7 @@ fn a_handler_sleeps_in_virtual_time() {
     assert_reports(&send(&[body], &NO_LOST_UPDATE), 1, &["violated: at end"]);
     let body = "BEGIN; UPDATE counter SET n = n + 1; sleep; COMMIT";
     let locked = send_to_single_server(&[body], NO_LOST_UPDATE);
-    assert_reports(&locked, 0, &[" holds "]);
+    assert_reports(&locked, 0, &["  holds"]);
     let deaf = run(directory().path(), &["--request=GET /"], "sleep 5");
     assert_reports(&deaf, 2, &["exited before it listened"]);
 }
@@ -192,7 +192,7 @@ fn timers_fire_after_the_last_response() {
     let options = [NO_LOST_UPDATE[0], NO_LOST_UPDATE[1], "--steps"];
     let check = |work: &str| send(&[&format!("respond 202; sleep; {work}")], &options);
     assert_reports(&check(INCREMENT), 1, &["violated: at end", "wake up"]);
-    assert_reports(&check("UPDATE counter SET n = n + 1"), 0, &[" holds "]);
+    assert_reports(&check("UPDATE counter SET n = n + 1"), 0, &["  holds"]);
     let periodic = "UPDATE counter SET n = n + 1; sleep; SELECT 1; sleep; SELECT 1";
     assert_reports(&check(periodic), 0, &["was stopped with work pending"]);
 }
@@ -211,7 +211,7 @@ fn a_server_error_or_a_missing_response_is_a_failure() {
         let expected = ["violated: failed", reason, "[#] process # got a request"];
         assert_reports(&send(&[&body], &NO_LOST_UPDATE), 1, &expected);
         let options = [&NO_LOST_UPDATE[..], &["--may-fail"]].concat();
-        assert_reports(&send(&[&body], &options), 0, &[" holds "]);
+        assert_reports(&send(&[&body], &options), 0, &["  holds"]);
     }
 }
 
@@ -228,7 +228,7 @@ fn a_response_is_judged_although_a_timer_is_pending() {
     };
     let expected = ["review: error", "POST /: status 500", "got a request"];
     assert_reports(&check("respond 500; sleep"), 6, &expected);
-    assert_reports(&check("trace; respond 503; sleep"), 0, &[" holds "]);
+    assert_reports(&check("trace; respond 503; sleep"), 0, &["  holds"]);
 }
 
 #[test]

@@ -31,13 +31,10 @@ fn a_job_that_is_deleted_before_its_work_is_lost_in_a_crash() {
         "DELETE FROM counter WHERE n = (SELECT n FROM counter LIMIT 1 FOR UPDATE SKIP LOCKED) \
          RETURNING n; poll 3000; report job :last handled; again",
     );
+    let verbose = check(&["--faults=delay,crash", "-v"], &worker);
+    assert_reports(&verbose, 1, &["crashes in step", "of series 3"]);
     let found = check(&["--faults=delay,crash"], &worker);
-    let expected = [
-        "handled` was never reported",
-        "crashes in step",
-        "of series 3",
-    ];
-    assert_reports(&found, 1, &expected);
+    assert_reports(&found, 1, &["handled` was never reported"]);
     let lines = found.1.lines();
     let story = lines.skip_while(|line| !line.starts_with("What happened to job 1"));
     let story = story.take_while(|line| !line.starts_with("-v shows"));
@@ -159,7 +156,11 @@ fn a_handler_that_never_runs_does_not_pass() {
     let idle = shell_command("SELECT n FROM counter WHERE n < 0; poll 600; report job 0 handled");
     let options = ["--at-most-once=job * handled", "--budget=3000"];
     let checked = run(directory().path(), &options, &idle);
-    assert_reports(&checked, 3, &["vacuous: no worker reported an event"]);
+    assert_reports(
+        &checked,
+        3,
+        &["vacuous (nothing was tested): no worker reported an event"],
+    );
 }
 
 #[test]
@@ -202,12 +203,12 @@ fn a_lock_is_a_fix_only_if_it_lasts_until_the_claim() {
 #[test]
 #[ignore = "long"]
 fn a_program_that_keeps_polling_is_run_in_episodes() {
-    let options = ["--at-most-once=job * handled", "--threads=1"];
+    let options = ["--at-most-once=job * handled", "--threads=1", "-v"];
     let found = run(directory().path(), &options, &leasing_worker("1 minute"));
     assert_reports(
         &found,
         1,
-        &["found in episode", "pauses for", "happened twice"],
+        &["found in random run", "pauses for", "happened twice"],
     );
 }
 
@@ -229,9 +230,9 @@ fn a_worker_that_is_nondeterministic_is_run_in_episodes() {
     // This file has the real ID of the process, which differs each time.
     let varying = "sleep 1; SELECT 1 AS t$(cut -d' ' -f1 /proc/self/stat); UPDATE";
     let worker = leasing_worker("1 minute").replacen("UPDATE", varying, 1);
-    let options = ["--at-most-once=job * handled", "--threads=1"];
+    let options = ["--at-most-once=job * handled", "--threads=1", "-v"];
     let found = run(directory().path(), &options, &worker);
-    let expected = ["found in episode", "happened twice"];
+    let expected = ["found in random run", "happened twice"];
     assert_reports(&found, 1, &expected);
 }
 
@@ -266,10 +267,10 @@ fn a_lease_repeats_a_job_only_after_a_fault() {
     let options = ["--faults=delay,crash", "--budget=6000"];
     let expected = [
         "no job is lost, and only a fault repeats one",
-        "none once all orders up to 2 wake-ups",
+        "none once all orders of the first 2 polls",
         "delay twice after a delay of",
         "crash twice",
-        "at 3 of 3 points",
+        "at 3 of 3 places",
     ];
     assert_reports(
         &check_contract(&options, &leasing_worker("5 minutes")),

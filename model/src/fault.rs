@@ -196,7 +196,7 @@ impl Bounds {
                 count.map_err(|_| format!("expected a number from 0 to 255, as in `{name}=2`"))?;
             if kind.needs_episodes() && count > Some(1) {
                 return Err(format!(
-                    "an episode has at most one {name}; write `{name}` without a number"
+                    "a random run has at most one {name}; write `{name}` without a number"
                 ));
             }
             bounds.allow(kind, count.map(u32::from));

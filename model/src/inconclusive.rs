@@ -27,7 +27,7 @@ pub enum IncompleteReason {
     Program(String),
     /// A check of programs has found no violation, but has covered only some of the runs. The check
     /// passes, and its [table](crate::fault::FaultTable) lists the faults tried. The string is the
-    /// headline of the result, such as `no violation in 40 episodes`.
+    /// headline of the result, such as `no violation in 40 random runs`.
     NoViolation(String),
     /// The built-in check `can finish` was neither proved nor refuted, because in some runs,
     /// processes keep sleeping or waiting however much time passes.
@@ -116,17 +116,15 @@ impl fmt::Display for IncompleteReason {
 
 impl SearchStage {
     /// Writes how far the search had come, as a clause to append to the reason why it ended. The
-    /// clause includes its leading punctuation, as in `; no violation with up to 2 preemptions`.
+    /// clause includes its leading punctuation, as in `; no violation with up to 2 delays`.
     fn write_clause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SearchStage::AfterPreemptions(0) => {
-                f.write_str("; no violation with atomic statements")
-            }
-            SearchStage::AfterPreemptions(1) => {
-                f.write_str("; no violation with up to 1 preemption")
-            }
             SearchStage::AfterPreemptions(count) => {
-                write!(f, "; no violation with up to {count} preemptions")
+                write!(
+                    f,
+                    "; no violation with {}",
+                    crate::scope::interruptions(*count)
+                )
             }
             SearchStage::AfterDelays(0) => f.write_str("; no violation without delays"),
             SearchStage::AfterDelays(1) => f.write_str("; no violation with up to 1 delay"),

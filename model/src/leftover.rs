@@ -164,8 +164,8 @@ impl Leftover {
 
     /// Creates the leftover of a search that has followed a worker only for `count` wake-ups.
     pub fn later_wakeups(count: u32) -> Leftover {
-        let wakeups = crate::scope::counted(count, "wake-up", "wake-ups");
-        let clause = format!("each worker followed for up to {wakeups}");
+        let polls = crate::scope::first_polls(count);
+        let clause = format!("each worker followed for {polls}");
         Leftover::new(LeftoverKind::LaterWakeups(count), &clause)
     }
 

@@ -59,6 +59,9 @@ pub enum Placement {
     /// The short report of a pass leaves the note out. Such a note is true of nearly every program, or
     /// explains something that the table of faults already states.
     Background,
+    /// Only a verbose report shows the note, whatever the verdict. Such a note says how Rowlock came upon a
+    /// run, or repeats what the story of a job tells.
+    Verbose,
 }
 
 /// A setting that a [`Note`] recommends, or a bound that it names.
@@ -171,6 +174,13 @@ impl Note {
     #[must_use]
     pub fn in_background(mut self) -> Note {
         self.placement = Placement::Background;
+        self
+    }
+
+    /// Marks the note as one that only a [verbose](Placement::Verbose) report shows.
+    #[must_use]
+    pub fn only_if_verbose(mut self) -> Note {
+        self.placement = Placement::Verbose;
         self
     }
 

@@ -18,7 +18,8 @@ pub const NO_INNER_RACES: &str = "races inside a statement or a function not che
 /// The bounds and assumptions of an exploration. A verdict says nothing about runs outside its scope.
 ///
 /// It is displayed on one line, such as `PostgreSQL 18; 2 copies of worker, 1 copy of reaper; no faults;
-/// 2 sleeps per process; 2 preemptions; 3 alternative plans`. The line omits the [`unused`](Self::unused) bounds.
+/// 2 sleeps per process; statements interrupted up to twice; 3 alternative plans`. The line omits the
+/// [`unused`](Self::unused) bounds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// The server and its version.
@@ -176,6 +177,25 @@ pub fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
     }
 }
 
+/// Describes a bound on [preemptions](Bounds::preemptions), as in `statements interrupted up to twice`.
+pub(crate) fn interruptions(count: u32) -> String {
+    match count {
+        0 => "atomic statements".to_owned(),
+        1 => "statements interrupted at most once".to_owned(),
+        2 => "statements interrupted up to twice".to_owned(),
+        _ => format!("statements interrupted up to {count} times"),
+    }
+}
+
+/// Describes how far a search has followed a worker that may wake up `wakeups` times, as in `the first 2 polls`.
+/// A poll is what the worker does between two sleeps. The part after the last wake-up is not counted.
+pub fn first_polls(wakeups: u32) -> String {
+    match wakeups {
+        0 | 1 => "the first poll".to_owned(),
+        _ => format!("the first {wakeups} polls"),
+    }
+}
+
 impl Scope {
     /// Records whether a bound can have affected the search, for example whether any process has
     /// slept. Unused bounds are not displayed.
@@ -273,16 +293,16 @@ impl Scope {
             "no faults".to_owned()
         } else if bounds.crashes > 0 {
             format!(
-                "one fault per episode ({}), and at most one crash during the recovery from it",
+                "one fault per random run ({}), and at most one crash during the recovery from it",
                 allowed.join(", ")
             )
         } else {
-            format!("at most one fault per episode ({})", allowed.join(", "))
+            format!("at most one fault per random run ({})", allowed.join(", "))
         }];
         clauses.extend(may_pause.then(|| "timers may fire late".to_owned()));
         clauses.push(match bounds.preemptions {
             0 => "atomic statements".to_owned(),
-            _ => "no preemptions between table locks".to_owned(),
+            _ => "statements not interrupted between table locks".to_owned(),
         });
         if !self.trusted_services.is_empty() {
             clauses.push(format!("{} not explored", self.trusted_services.join(", ")));
@@ -372,10 +392,7 @@ impl Scope {
         }
         // The user cannot tell which statements of a program could have been paused.
         if self.uses(BoundKind::Preemptions) || (self.has_programs && !self.backend.is_real()) {
-            clauses.push(match bounds.preemptions {
-                0 => "atomic statements".to_owned(),
-                count => counted(count, "preemption", "preemptions"),
-            });
+            clauses.push(interruptions(bounds.preemptions));
         }
         if self.uses(BoundKind::Plans) {
             clauses.push(match self.plans {
@@ -434,6 +451,19 @@ impl fmt::Display for Scope {
 mod tests {
     use super::*;
 
+    #[test]
+    fn bounds_are_stated_in_ordinary_words() {
+        let expected = [
+            "atomic statements",
+            "statements interrupted at most once",
+            "statements interrupted up to twice",
+            "statements interrupted up to 3 times",
+        ];
+        assert_eq!([0, 1, 2, 3].map(interruptions), expected);
+        let expected = ["the first poll", "the first 2 polls"];
+        assert_eq!([1, 2].map(first_polls), expected);
+    }
+
     /// Returns a scope that states a bound of each kind.
     fn bounded() -> Scope {
         Scope {
@@ -456,7 +486,7 @@ mod tests {
             bounded().to_string(),
             "PostgreSQL 18; 2 copies of withdraw, 1 copy of POST /buy; 1 cancellation; \
              1 clock advance; only times near deadlines explored; 2 sleeps per process; \
-             3 rounds per process; 2 preemptions; no alternative plans"
+             3 rounds per process; statements interrupted up to twice; no alternative plans"
         );
     }
 
@@ -467,7 +497,7 @@ mod tests {
             (BoundKind::Clock, "1 clock advance"),
             (BoundKind::Sleeps, "2 sleeps per process"),
             (BoundKind::Rounds, "3 rounds per process"),
-            (BoundKind::Preemptions, "2 preemptions"),
+            (BoundKind::Preemptions, "statements interrupted up to twice"),
             (BoundKind::Plans, "no alternative plans"),
         ] {
             let mut scope = bounded();
@@ -535,7 +565,12 @@ mod tests {
             ..bounded()
         };
         scope.set_used(BoundKind::Preemptions, false);
-        assert!(scope.to_string().contains("2 preemptions"), "{scope}");
+        assert!(
+            scope
+                .to_string()
+                .contains("statements interrupted up to twice"),
+            "{scope}"
+        );
     }
 
     #[test]

@@ -425,7 +425,7 @@ impl fmt::Display for Verdict {
                 Some(finding) => write!(f, "review: {}", finding.kind),
                 None => f.write_str("review"),
             },
-            Verdict::Vacuous(reason) => write!(f, "vacuous: {reason}"),
+            Verdict::Vacuous(reason) => write!(f, "vacuous (nothing was tested): {reason}"),
             Verdict::Incomplete(reason @ IncompleteReason::NoViolation(_)) => reason.fmt(f),
             Verdict::Incomplete(reason) => write!(f, "incomplete: {reason}"),
             Verdict::Unsupported(unsupported) => write!(f, "unsupported: {unsupported}"),

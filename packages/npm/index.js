@@ -126,14 +126,10 @@ function parseObjects(stdout) {
   return objects;
 }
 
-/** Returns a case as its report shows it. A pass can have a shorter table, scope and list of notes. */
+/** Returns a case as its report shows it. It can have a shorter table, scope and list of notes. */
 const shown = (found) => ({ ...found, ...found.short });
 
 const claim = ({ found, faults }) => (faults ? `${found}\n${faults.text}` : found);
-
-function describeSize({ live, counts, program_runs: runs }) {
-  return !live && counts && runs && `states: ${counts.states}, program runs: ${runs}`;
-}
 
 function describe(found, counterexample) {
   const notes = (found.notes ?? []).map((note) => `note: ${note}`);
@@ -141,7 +137,6 @@ function describe(found, counterexample) {
   const lines = [
     claim(found),
     !found.found.includes(found.detail ?? "") && found.detail,
-    describeSize(found),
     found.scope && `scope: ${found.scope}`,
     ...notes,
     ...(found.warnings ?? []).map(({ property }) => `warning: with another query plan, violated: ${property}`),

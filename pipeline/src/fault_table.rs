@@ -2,7 +2,7 @@
 //! backend.
 
 use rowlock_model::fault::{FailureOutcome, FaultKind, FaultRow, FaultTable, Orders, RowNote};
-use rowlock_model::scope::counted;
+use rowlock_model::scope::{counted, first_polls};
 
 use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
 
@@ -73,8 +73,7 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
         };
         for row in rows().filter(|row| row.fault.is_none() && row.episodes == 0) {
             if let Orders::UpToWakeups(count) = row.orders {
-                let wakeups = counted(u64::from(count), "wake-up", "wake-ups");
-                limits.push(format!("up to {wakeups}"));
+                limits.push(format!("only {}", first_polls(count)));
             }
         }
         let partial = rows().find(|row| row.episodes == 0 && row.orders == Orders::Partial);
@@ -89,14 +88,14 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
                 .then(|| "a job that fails is not retried".to_owned()),
         );
     } else if let episodes @ 1.. = rows().map(|row| row.episodes).sum::<u64>() {
-        headline += &format!(" in {}", counted(episodes, "episode", "episodes"));
+        headline += &format!(" in {}", counted(episodes, "random run", "random runs"));
     } else {
         headline += " in the orders that were searched";
     }
     let hit: u64 = rows().map(|row| row.points_hit).sum();
     let points: u64 = rows().map(|row| row.points).sum();
     if hit < points {
-        limits.push(format!("faults at only {hit} of {points} points"));
+        limits.push(format!("faults at only {hit} of {points} places"));
     }
     if !limits.is_empty() {
         headline += &format!(" ({})", limits.join("; "));
@@ -176,7 +175,7 @@ mod tests {
         (crashes.points_hit, crashes.points) = (1, 9);
         assert_eq!(
             pass(&table).to_string(),
-            "no violation: with a crash, no job is lost, and only a fault repeats one (faults at only 1 of 9 points)"
+            "no violation: with a crash, no job is lost, and only a fault repeats one (faults at only 1 of 9 places)"
         );
     }
 
@@ -200,7 +199,7 @@ mod tests {
         (crashes.points_hit, crashes.points) = (1, 3);
         assert_eq!(
             headline(&partial),
-            "no violation: no job is lost, and only a fault repeats one (faults at only 1 of 3 points)"
+            "no violation: no job is lost, and only a fault repeats one (faults at only 1 of 3 places)"
         );
     }
 
@@ -210,7 +209,7 @@ mod tests {
         table.row(None).orders = Orders::UpToWakeups(2);
         table.row(Some(Crash)).orders = Orders::Partial;
         let headline = pass(&table).to_string();
-        assert!(headline.ends_with("(up to 2 wake-ups; faults in only some orders)"));
+        assert!(headline.ends_with("(only the first 2 polls; faults in only some orders)"));
         table.row(None).orders = Orders::Partial;
         assert!(pass(&table).to_string().ends_with("(only some orders)"));
     }

@@ -8,6 +8,7 @@ use rowlock_model::fault::{
 };
 use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::Placement;
+use rowlock_model::scope::first_polls;
 use serde::Serialize;
 
 use crate::brief;
@@ -60,7 +61,7 @@ fn result(table: &FaultTable, row: &FaultRow) -> String {
     }
 }
 
-/// Returns which runs a row rests on, such as `all orders up to 2 wake-ups; 8 episodes`.
+/// Returns which runs a row rests on, such as `all orders of the first 2 polls; 8 random runs`.
 fn coverage(row: &FaultRow) -> String {
     if row.violated.is_some() {
         return String::new();
@@ -74,28 +75,25 @@ fn coverage(row: &FaultRow) -> String {
     let mut parts = Vec::from_iter(match row.orders {
         Orders::Unsearched => None,
         Orders::Partial => Some("some orders".to_owned()),
-        Orders::UpToWakeups(count) => Some(format!(
-            "all orders up to {}",
-            pluralize(count.into(), "wake-up")
-        )),
+        Orders::UpToWakeups(count) => Some(format!("all orders of {}", first_polls(count))),
         Orders::UntilStopped => Some("all orders, some ending with an unfinished job".to_owned()),
         Orders::All => Some("all orders".to_owned()),
     });
-    let episodes = pluralize(row.episodes, "episode");
+    let episodes = pluralize(row.episodes, "random run");
     match (row.episodes, row.points) {
         (0, _) => {}
         (_, 0) => parts.push(episodes),
         (_, points) => parts.push(format!(
             "{episodes}, at {} of {}",
             row.points_hit,
-            pluralize(points, "point")
+            pluralize(points, "place")
         )),
     }
     parts.join("; ")
 }
 
 /// Returns which runs all rows of `table` rest on, such as `without a fault (all orders) and with a
-/// crash (9 episodes)`. A check whose search has covered everything may have no rows.
+/// crash (9 random runs)`. A check whose search has covered everything may have no rows.
 pub fn coverage_by_fault(table: &FaultTable) -> String {
     let rows = table.rows.iter().map(|row| match row.fault {
         None => format!("without a fault ({})", coverage(row)),
@@ -329,8 +327,8 @@ mod tests {
     fn each_row_says_how_often_a_job_is_handled_and_what_that_rests_on() {
         let expected = [
             "fault  a job is handled             checked",
-            "none   once                         all orders up to 2 wake-ups; 1 episode",
-            "delay  twice after a delay of 30 s  5 episodes, at 2 of 3 points",
+            "none   once                         all orders of the first 2 polls; 1 random run",
+            "delay  twice after a delay of 30 s  5 random runs, at 2 of 3 places",
             "crash  NEVER",
             "drop                                not checked",
         ];

@@ -98,17 +98,17 @@ struct CaseObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     faults: Option<TableObject>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    short: Option<ShortPass<'a>>,
+    short: Option<ShortReport<'a>>,
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
 }
 
-/// The parts of the short report of a pass. Each key replaces the key of the case that has the same name, so the
+/// The parts of the short report of a case. Each key replaces the key of the case that has the same name, so the
 /// libraries for tests need not know where a note belongs. Its `faults` has only `text`, so a reader must take
-/// `faults.rows` from the case.
+/// `faults.rows` from the case. Unless the case has passed, there are only `notes`.
 #[derive(Serialize)]
-struct ShortPass<'a> {
+struct ShortReport<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     faults: Option<TableText>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,19 +122,24 @@ struct TableText {
     text: String,
 }
 
-impl<'a> ShortPass<'a> {
-    /// Returns `None` unless the case has passed, and its short report differs from the full one.
-    fn new(result: &'a CaseResult) -> Option<ShortPass<'a>> {
-        let found = result
-            .exploration
-            .as_ref()
-            .filter(|_| result.has_passed())?;
-        let width = detail::embedded().width;
-        let text = faults::lines_with_caveats(&found.faults, &result.notes, width).join("\n");
-        let short = ShortPass {
-            faults: (!text.is_empty()).then_some(TableText { text }),
-            scope: result.short_scope("more in the result's `scope` and `notes`"),
-            notes: result.notes_after_table(true),
+impl<'a> ShortReport<'a> {
+    /// Returns `None` unless the short report of the case differs from the full one.
+    fn new(result: &'a CaseResult) -> Option<ShortReport<'a>> {
+        let found = result.exploration.as_ref()?;
+        let short = if result.has_passed() {
+            let width = detail::embedded().width;
+            let text = faults::lines_with_caveats(&found.faults, &result.notes, width).join("\n");
+            ShortReport {
+                faults: (!text.is_empty()).then_some(TableText { text }),
+                scope: result.short_scope("more in the result's `scope` and `notes`"),
+                notes: result.notes_after_table(false),
+            }
+        } else {
+            ShortReport {
+                faults: None,
+                scope: None,
+                notes: result.short_notes(),
+            }
         };
         (short.scope.is_some() || short.notes != result.note_texts()).then_some(short)
     }
@@ -406,7 +411,7 @@ fn interleavings(count: Interleavings) -> String {
     }
 }
 
-/// Renders the result of one case (`"type": "case"`). If it `is_verbose`, a pass has no short form.
+/// Renders the result of one case (`"type": "case"`). If it `is_verbose`, the case has no short form.
 pub fn case(result: &CaseResult, is_verbose: bool) -> String {
     let exploration = result.exploration.as_ref();
     let violation = exploration.and_then(|e| e.verdict.violation());
@@ -462,7 +467,7 @@ pub fn case(result: &CaseResult, is_verbose: bool) -> String {
             .collect(),
         live: exploration.and_then(LiveObject::new),
         faults: exploration.and_then(|e| TableObject::new(&e.faults)),
-        short: ShortPass::new(result).filter(|_| !is_verbose),
+        short: ShortReport::new(result).filter(|_| !is_verbose),
         counts: exploration.map(|e| CountsObject {
             states: e.counts.states,
             transitions: e.counts.transitions,
@@ -894,7 +899,7 @@ mod tests {
         ]
         .join("\n");
         expect![[r#"
-            {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"drops":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; 2 preemptions; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
+            {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"violated","expected":"holds","found":"x","met":false,"property":"p","detail":"d","events":2,"bounds":{"crashes":0,"kills":0,"drops":0,"clock":0,"cancels":0,"rounds":0,"sleeps":2,"preemptions":2},"scope":"PostgreSQL 18; no faults; 2 sleeps per process; statements interrupted up to twice; default plans only","counts":{"states":0,"transitions":0,"statements":0,"terminal_states":0,"executions":0,"waits":0}}
             {"schema":2,"type":"case","file":"a.toml","variant":null,"database":"postgres","isolation":"read committed","title":"t","verdict":"unsupported","expected":"holds","found":"x","met":false,"detail":"MERGE"}"#]].assert_eq(&text);
     }
 
@@ -919,7 +924,12 @@ mod tests {
         result.exploration.as_mut().unwrap().faults.row(None);
         result.notes.push(remark("usual", Placement::Background));
         result.notes.push(remark("caveat", Placement::Row(None)));
+        result.notes.push(remark("origin", Placement::Verbose));
         assert!(short(&result, true).is_null());
+        let mut open = result.clone();
+        open.exploration.as_mut().unwrap().verdict = Verdict::stopped("time limit");
+        let expected = serde_json::json!({"notes": ["general", "usual", "caveat"]});
+        assert_eq!(short(&open, false), expected);
         let short = short(&result, false);
         assert_eq!(short["notes"], serde_json::json!(["general"]));
         let table = short["faults"]["text"].as_str().unwrap();

@@ -163,15 +163,27 @@ impl CaseResult {
         self.texts_where(|_| true)
     }
 
-    /// Returns the distinct sentences of the notes that are not printed under a row of the table. The report of a
-    /// pass leaves out the background if it `is_short`.
-    pub(crate) fn notes_after_table(&self, is_short: bool) -> Vec<&str> {
+    /// Returns the distinct sentences of the notes that a report has unless it is verbose. That of a pass also
+    /// leaves out the background.
+    pub(crate) fn short_notes(&self) -> Vec<&str> {
+        self.texts_where(|note| self.is_in_short_report(note))
+    }
+
+    /// Returns the distinct sentences of the notes that a report prints, but not under a row of the table.
+    pub(crate) fn notes_after_table(&self, is_verbose: bool) -> Vec<&str> {
         let table = self.exploration.as_ref().map(|found| &found.faults);
         self.texts_where(|note| {
             let is_in_table = table.is_some_and(|table| faults::has_row_for(table, note));
-            let is_hidden = is_short && note.placement == Placement::Background;
-            !is_in_table && !is_hidden
+            !is_in_table && (is_verbose || self.is_in_short_report(note))
         })
+    }
+
+    fn is_in_short_report(&self, note: &Remark) -> bool {
+        match note.placement {
+            Placement::Verdict | Placement::Row(_) => true,
+            Placement::Background => !self.has_passed(),
+            Placement::Verbose => false,
+        }
     }
 
     /// Returns whether the search has ended without a finding, and without anything that rules out a pass.
@@ -180,7 +192,8 @@ impl CaseResult {
         verdict.is_some_and(|verdict| *verdict == Verdict::Holds || verdict.is_clean_sample())
     }
 
-    fn texts_where(&self, is_wanted: impl Fn(&Remark) -> bool) -> Vec<&str> {
+    /// Returns the distinct sentences of the notes that are wanted.
+    pub(crate) fn texts_where(&self, is_wanted: impl Fn(&Remark) -> bool) -> Vec<&str> {
         let mut texts = Vec::new();
         for note in self.notes.iter().filter(|note| is_wanted(note)) {
             if !texts.contains(&&*note.text) {

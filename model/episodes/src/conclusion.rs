@@ -185,10 +185,12 @@ fn add_suspected_loss(
     failure.later_steps.truncate(later_steps);
     let violation = violation_with_story(run, &failure)?;
     let fault = failure.finding.fault;
+    let (time, horizon) = story::wait(&failure.history).unwrap_or_default();
     let text = format!(
-        "{} within {}; some workers recover a job only after more polls",
+        "{} within {time}, but the budget sufficed to follow every poll only for {}; some workers \
+         recover a job only after more polls",
         violation.detail,
-        story::wait_text(&failure.history).unwrap_or_default()
+        horizon.text()
     );
     tally.count_episode(fault);
     let row = tally.faults.row(fault);
@@ -210,7 +212,7 @@ fn sample_verdict(gaps: &Gaps, counted: u64, begun: u64) -> Verdict {
         ))
     } else if gaps.discarded.is_some() && 2 * punctual_episodes < begun {
         Verdict::stopped(
-            "most random runs (episodes) were not counted, because Rowlock had delayed \
+            "most random runs were not counted, because Rowlock had delayed \
              the workers' timers by more than the maximum delay; raise `--max-delay` or \
              `max_delay`, and allow at least one delay",
         )
@@ -228,7 +230,7 @@ fn unfinished_text(reason: &Unknown, steps_max: usize) -> String {
         ),
         Unknown::SuspectedLoss(property) => format!(
             "a job may have been lost: `{property}` was still not satisfied after a simulated day, \
-             and the budget has run out before the workers had run for {} with exact timers",
+             and the budget has run out before Rowlock had followed every poll for a further {}",
             duration(HORIZON)
         ),
         Unknown::DoubtfulRecovery(kind) => format!(
@@ -272,7 +274,7 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
     let mut notes = run.runner.testbed.program_notes(has_violation);
     notes.extend(run.gaps.discarded.as_ref().map(|property| {
         let text = format!(
-            "some random runs (episodes) were not counted: they violated `{property}`, but \
+            "some random runs were not counted: they violated `{property}`, but \
              possibly only because Rowlock had delayed the workers' timers by more than "
         );
         Note::assumption(text).setting(
@@ -296,7 +298,7 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
     }
     if run.gaps.jobs_in_doubt > 0 {
         notes.push(Note::assumption(
-            "some random runs (episodes) were not counted, because the SQL or command that \
+            "some random runs were not counted, because the SQL or command that \
              adds a job failed during an injected fault, but had also committed changes, so \
              the job may or may not have been added",
         ));
@@ -310,10 +312,8 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
     notes.append(&mut run.gaps.notes);
     notes.extend(run.gaps.horizon.map(|horizon| {
         let text = format!(
-            "a handled job stays in the database unchanged, and no worker took it again in the skipped \
-             time or in a further {}; {}",
-            horizon.text(),
-            story::HORIZON_ASSUMPTION
+            "a handled job stays in the database unchanged, and no worker took it again; {}",
+            story::horizon_assumption(&horizon.text())
         );
         Note::assumption(text).in_background()
     }));
@@ -334,7 +334,7 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
         notes.push(
             Note::assumption(
                 "a worker got a serialization failure (40001); at SERIALIZABLE, the query plans \
-             for larger tables can make its other transactions fail too, which the episodes \
+             for larger tables can make its other transactions fail too, which the random runs \
              did not try, so make sure that it retries the one that finishes a job",
             )
             .under_row(None),

@@ -3,7 +3,7 @@
 
 use rowlock_model::Property;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::fault::FaultKind;
+use rowlock_model::fault::{FaultKind, NO_JOB_IS_LOST};
 use rowlock_model::note::Note;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
@@ -11,15 +11,19 @@ use rowlock_model::story::{self, Entry, Fault, Happening};
 use rowlock_model::verdict::Violation;
 
 use super::catalog::backlog::waiting_jobs;
-use super::history::{Ending, History, InjectedFault, LossEvidence, LostJob, Record};
+use super::history::{Ending, History, Horizon, InjectedFault, LossEvidence, LostJob, Record};
 use super::judge::Finding;
 use super::plan::{Injection, Moment, Plan};
 use super::roster::Roster;
-use super::time::{HORIZON, NOTABLE_LATENESS, SECOND, duration};
+use super::time::{HORIZON, NOTABLE_LATENESS, SECOND, duration, simulated_time};
 
-/// The assumption of a result that rests on a [horizon](super::history::Horizon).
-pub(crate) const HORIZON_ASSUMPTION: &str = "Rowlock assumes that all maintenance runs within that many \
-                                             polls, and that every schedule includes a full hour of UTC";
+/// States the assumption of a result that rests on a [horizon](super::history::Horizon) of this `length`.
+pub(crate) fn horizon_assumption(length: &str) -> String {
+    format!(
+        "Rowlock assumes that a task that counts polls runs within {length}, and that a cron task runs at \
+         a full hour of UTC"
+    )
+}
 
 /// A worker that is alive, but takes no job.
 #[derive(Debug)]
@@ -150,35 +154,40 @@ fn lost_job(history: &History) -> Option<(&LostJob, i64)> {
     })
 }
 
-/// Says for how long the lost job of `history` has waited, as in `26 h of skipped time and 10 min with exact
-/// timers (1,200 polls)`. Returns `None` if no job has waited for a horizon.
-pub(crate) fn wait_text(history: &History) -> Option<String> {
+/// Says for how long the lost job of `history` has waited, as in `26 simulated hours`, and returns the horizon
+/// with which that wait has ended. Returns `None` if no job has waited for a horizon.
+pub(crate) fn wait(history: &History) -> Option<(String, Horizon)> {
     let (lost, end) = lost_job(history)?;
     let horizon = history.summary().episode.horizon?;
-    let skipped = duration((end - lost.since.micros - horizon.micros).max(0));
-    Some(format!("{skipped} of skipped time and {}", horizon.text()))
+    Some((simulated_time(end - lost.since.micros), horizon))
 }
 
 /// Returns the note on the evidence for the lost job of `history`, if it has one.
 fn loss_note(history: &History) -> Option<Note> {
     let (lost, _) = lost_job(history)?;
+    let wait = wait(history);
     let conclusion = match lost.evidence? {
         LossEvidence::NoTimer => {
             return Some(Note::hint(
                 "no worker has a timer that is due within two days",
             ));
         }
-        LossEvidence::RowsDeleted => "its rows are deleted",
-        LossEvidence::Horizon => HORIZON_ASSUMPTION,
-        LossEvidence::EarlierHorizon => &format!(
-            "a job in the same state waited for at least {} with exact timers in another run, and \
-             {HORIZON_ASSUMPTION}",
-            duration(HORIZON)
+        LossEvidence::RowsDeleted => "its rows are deleted".to_owned(),
+        LossEvidence::Horizon => horizon_assumption(&wait.as_ref()?.1.text()),
+        LossEvidence::EarlierHorizon => format!(
+            "a job in the same state was followed through more polls in another run, and {}",
+            horizon_assumption(&duration(HORIZON))
         ),
     };
-    let wait = wait_text(history)?;
-    let mut text = format!("the job waited for {wait}; {conclusion}");
-    let is_silent = history.summary().episode.horizon?.polls == 0;
+    let (time, horizon) = wait?;
+    // Any other condition can be unmet although the handler has run.
+    let done = if lost.property.is_stated_as(NO_JOB_IS_LOST) {
+        "handled"
+    } else {
+        "finished"
+    };
+    let mut text = format!("the job was still not {done} after {time}; {conclusion}");
+    let is_silent = horizon.polls == 0;
     if is_silent && lost.evidence != Some(LossEvidence::RowsDeleted) {
         text +=
             "; a worker that backs off in more sleeps than fit into that time is wrongly reported";
@@ -199,11 +208,11 @@ pub(crate) fn tell(
     let summary = history.summary();
     let age = summary.backlog_age();
     let events = &violation.schedule.events;
-    let mut notes = Vec::new();
+    let origin = format!("found in random run {episode} of series {series}");
+    let mut notes = vec![Note::hint(origin).only_if_verbose()];
     let mut injected_faults = summary.faults.clone();
     injected_faults.retain(|injected| injected.step < events.len() || injected.after.is_some());
-    let mut text = format!("found in episode {episode} of series {series}; ");
-    if let Some((last, earlier)) = injected_faults.split_last() {
+    let text = if let Some((last, earlier)) = injected_faults.split_last() {
         let mut injected = last.clone();
         let before = &events[..injected.step.min(events.len())];
         let previous = before
@@ -214,7 +223,7 @@ pub(crate) fn tell(
         if summary.plans.iter().any(Plan::has_late_start) {
             fault += ", and one worker starts late";
         }
-        text += &if let ([first], Some(_)) = (earlier, summary.double_fault()) {
+        if let ([first], Some(_)) = (earlier, summary.double_fault()) {
             let first = describe(roster, first, finding.end.micros);
             format!("in this run {first}, and during the recovery {fault}")
         } else if !earlier.is_empty() {
@@ -227,21 +236,29 @@ pub(crate) fn tell(
             format!("in this run {fault}")
         } else {
             format!("in this run {fault}, although the violation may not depend on that")
-        };
+        }
     } else {
-        text += "this run has no fault";
-    }
+        "this run has no fault".to_owned()
+    };
+    // A story shows every fault but a late commit. A list of steps does not show how long a fault lasts.
+    let is_told = |injected: &InjectedFault| {
+        violation.story.is_some() && injected.fault.injection != Injection::LateCommit
+    };
+    notes.push(if injected_faults.iter().all(is_told) {
+        Note::hint(text).only_if_verbose()
+    } else {
+        Note::hint(text)
+    });
     if age > 0 {
-        text += &format!(
-            ", but its jobs are {} old when the workers start",
-            duration(age)
-        );
+        let age = duration(age);
+        let text = format!("the jobs are {age} old when the workers start");
+        notes.push(Note::hint(text));
     }
     let lateness = finding.end.lateness;
     if lateness >= NOTABLE_LATENESS {
-        text += &format!(", and timers fire up to {} late", duration(lateness));
+        let text = format!("timers fire up to {} late in this run", duration(lateness));
+        notes.push(Note::hint(text));
     }
-    notes.push(Note::hint(text));
     if let Some(jobs @ 2..) = summary.plans.first().map(waiting_jobs) {
         notes.push(Note::hint(format!(
             "{jobs} jobs are waiting when the workers start"

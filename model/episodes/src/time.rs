@@ -73,3 +73,22 @@ pub(crate) fn millis(micros: i64) -> u64 {
 pub(crate) fn duration(micros: i64) -> String {
     rough_duration_text(millis(micros))
 }
+
+/// Describes a long wait without overstating it, as in `26 simulated hours`.
+pub(crate) fn simulated_time(micros: i64) -> String {
+    match micros / HOUR {
+        hours @ 2.. => format!("{hours} simulated hours"),
+        _ => format!("{} of simulated time", duration(micros)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_is_stated_in_whole_hours_unless_it_is_short() {
+        assert_eq!(simulated_time(27 * HOUR - SECOND), "26 simulated hours");
+        assert_eq!(simulated_time(HORIZON), "10 min of simulated time");
+    }
+}

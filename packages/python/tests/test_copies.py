@@ -53,7 +53,7 @@ def run(directory, code, before_start=None):
         capture_output=True,
         text=True,
     )
-    assert result.returncode == 0 and " holds " in result.stdout, result.stdout + result.stderr
+    assert result.returncode == 0 and "  holds" in result.stdout, result.stdout + result.stderr
     return result
 
 

@@ -1,5 +1,6 @@
 """The explanations of violations that episodes find."""
 
+import re
 import sys
 
 import pytest
@@ -24,7 +25,8 @@ def report_of(directory, worker, *options):
     options = [*jobs, "--fixes=auto", "--budget=3000", *options]
     finished = rowlock_run(directory, options, sys.executable, "worker.py")
     print(finished.stdout, finished.stderr)
-    assert "found in episode" in finished.stdout
+    order = re.search(r"ROWLOCK_REPLAY=(\S+)", finished.stdout)[1]
+    assert "with stage: episodes" in (directory / order).read_text()
     return " ".join(finished.stdout.split())
 
 

@@ -72,7 +72,7 @@ def test_check_returns_the_result(rowlock):
     assert (result.verdict, result.property, bool(result)) == ("holds", None, True)
     assert 1 <= result.program_runs <= 4
     assert result.counts["states"] > 1
-    assert "scope:" in result.report
+    assert "scope:" in result.report and "states" not in result.report
     assert result.html_report is None and "HTML" not in result.report
 
 

@@ -140,8 +140,9 @@ def test_a_pass_is_short_but_keeps_all_notes(rowlock):
 def test_a_lost_job_is_reported_with_its_story(rowlock):
     rowlock.setup(SCHEMA).process(functools.partial(work, autocommit=True), count=2)
     rowlock.enqueue("INSERT INTO job VALUES ({n})").handled("job {n} handled").faults("crash")
-    report = rowlock.budget(5000).assert_violated("no job is lost").report
-    assert "What happened to job" in report and "FAULT: crashes" in report
+    result = rowlock.budget(5000).assert_violated("no job is lost")
+    assert "What happened to job" in result.report and "FAULT: crashes" in result.report
+    assert "found in random run" in result.notes[0] and "found in random run" not in result.report
 
 
 def test_a_pass_names_the_known_differences_that_apply(rowlock):

@@ -39,7 +39,7 @@ def sweep(directory, fault, trait, *options, worker=WORKER, is_whole=False):
     ],
 )
 def test_a_violation(tmp_path, fault, trait, expected):
-    status, report = sweep(tmp_path, fault, trait)
+    status, report = sweep(tmp_path, fault, trait, "-v")
     assert status == 1, report
     assert expected in report
     assert ("and ends within a second" in report) == (fault == "shutdown"), report
@@ -63,7 +63,7 @@ def test_a_statement_is_one_point_whether_or_not_it_was_just_prepared(tmp_path):
     worker = tmp_path / "worker.py"
     worker.write_text(PREPARING_WORKER)
     _, report = sweep(tmp_path, "crash", "", worker=worker)
-    assert "at 3 of 3 points" in report
+    assert "at 3 of 3 places" in report
 
 
 @pytest.mark.long
@@ -75,7 +75,7 @@ def test_a_pass(tmp_path, fault, trait, note):
     # The workers may never overlap in the few episodes with a shutdown, so those alone are vacuous.
     status, report = sweep(tmp_path, fault, trait, is_whole=fault == "shutdown")
     assert status == 0, report
-    assert "at 3 of 3 points" in report
+    assert "at 3 of 3 places" in report
     assert "faults at only" not in report
     assert "it is unknown whether" not in report
     assert "saw no sleep" not in report

@@ -283,7 +283,7 @@ fn location(frame: &Value) -> Option<Location> {
     })
 }
 
-/// Returns a key of a case as its report shows it. A pass can have a shorter table, scope and list of notes.
+/// Returns a key of a case as its report shows it. It can have a shorter table, scope and list of notes.
 fn shown<'a>(case: &'a Value, key: &str) -> &'a Value {
     case["short"].get(key).unwrap_or(&case[key])
 }
@@ -293,13 +293,8 @@ fn summary(case: &Value) -> String {
     let parts = [&case["found"], &shown(case, "faults")["text"]];
     let found = Vec::from_iter(parts.into_iter().filter_map(text)).join("\n");
     let detail = text(&case["detail"]).filter(|detail| !found.contains(detail));
-    let states = &case["counts"]["states"];
-    let runs = case["program_runs"]
-        .as_u64()
-        .filter(|_| case["live"].is_null());
-    let size = runs.map(|runs| format!("states: {states}, program runs: {runs}"));
     let scope = text(shown(case, "scope")).map(|scope| format!("scope: {scope}"));
-    Vec::from_iter([Some(found), detail, size, scope].into_iter().flatten()).join("\n")
+    Vec::from_iter([Some(found), detail, scope].into_iter().flatten()).join("\n")
 }
 
 /// The outcome that an assertion requires.

@@ -35,7 +35,7 @@ fn obstacle(kind: FaultKind, database: Dialect) -> Option<&'static str> {
         ),
         (FaultKind::Kill, false) => Some("the search on a real server terminates no session"),
         (FaultKind::Outage | FaultKind::Shutdown | FaultKind::Error, _) => {
-            Some("outages, shutdowns and failing handlers are injected only in episodes")
+            Some("outages, shutdowns and failing handlers are injected only in random runs")
         }
         _ => inapplicability(kind, database),
     }
@@ -255,7 +255,7 @@ impl Claim<'_> {
                 .has_first_job
                 .then(|| "orders searched with 1 job".to_owned()),
             (has_end_property && is_bounded).then(|| {
-                format!("up to {UNSEARCHED_WAKEUPS} further wake-ups in one order to finish a job")
+                format!("up to {UNSEARCHED_WAKEUPS} further polls in one order to finish a job")
             }),
             self.exhausted.map(|budget| budget.to_string()),
         ];

@@ -584,7 +584,7 @@ impl<'a> Episodes<'a> {
         {
             // The headline and the table of a pass already count the points that are missing.
             let note = Note::coverage(
-                "the budget was too small for a fault at every point; to reach all, ",
+                "the budget was too small for a fault at every place; to reach all, ",
             )
             .in_background();
             found

@@ -45,7 +45,7 @@ impl<'a> RealDatabase<'a> {
         interrupt: Interrupt<'a>,
     ) -> Result<Result<RealDatabase<'a>, String>, ProxyError> {
         if !case.processes.iter().all(Process::is_program) {
-            let reason = "a real server runs episodes only if every process is a program";
+            let reason = "a real server allows random runs only if every process is a program";
             return Ok(Err(reason.to_owned()));
         }
         if let Err(reason) = Proxy::check_supported(&Case {

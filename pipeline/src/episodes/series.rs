@@ -418,7 +418,8 @@ pub(super) fn combine(
 /// polling have to restart them for lack of one.
 fn enqueue_hint(case: &Case, options: &ExploreOptions) -> Option<Note> {
     let is_slow = options.programs.wakeups.is_some() && case.live.enqueue.is_none();
-    let text = "each episode starts the workers again; to check many more jobs within the budget, ";
+    let text =
+        "each random run starts the workers again; to check many more jobs within the budget, ";
     let rest = " (an example; use the SQL that adds one of your jobs)";
     is_slow.then(|| Note::hint(text).setting(Setting::Enqueue, rest))
 }

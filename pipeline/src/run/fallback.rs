@@ -335,7 +335,7 @@ fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
             options.plans.or(case.plans) == Some(PlanMode::All),
         ),
         (
-            "preemption inside statements",
+            "interruptions inside statements",
             // The violation that the file expects may need a switch in the middle of a statement.
             options.granularity == Some(Granularity::Row)
                 || matches!(case.expect, Expectation::Violated(_)),

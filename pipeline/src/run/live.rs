@@ -34,7 +34,7 @@ pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
         )
     };
     if violation.schedule.events.iter().any(fails_handler) {
-        return Some("a handler is made to fail only in episodes".to_owned());
+        return Some("a handler is made to fail only in random runs".to_owned());
     }
     // After an outage or a shutdown, the server can still confirm how the worker has reacted.
     if !has_disruption(&violation.schedule.events) && case.checks_at_end(&violation.property) {
@@ -62,7 +62,7 @@ impl Checker<'_> {
         {
             let repeated = match backend.simulated_episodes() {
                 Some(episodes) => self.repeat_episodes(selected, violation, episodes, spent),
-                None => Ok(Err("the violation has no saved episodes".to_owned())),
+                None => Ok(Err("the violation has no saved random runs".to_owned())),
             };
             let (server, confirmation) = match repeated {
                 Ok(Ok(repeated)) => repeated,
@@ -126,7 +126,7 @@ impl Checker<'_> {
             Confirmation::Confirmed(Evidence::Property)
         } else {
             let result = attempt.summary();
-            Confirmation::Inconclusive(format!("the same episodes had the result `{result}`"))
+            Confirmation::Inconclusive(format!("the same random runs had the result `{result}`"))
         };
         Ok(Ok((database.version(), confirmation)))
     }

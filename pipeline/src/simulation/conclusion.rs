@@ -260,7 +260,7 @@ fn why_not_exhaustive(search: &Attempt) -> Option<Note> {
         _ => search.summary(),
     };
     Some(Note::coverage(format!(
-        "the result rests on random runs (episodes), because the search of all orders ended with: {}",
+        "the result rests on random runs, because the search of all orders ended with: {}",
         reason.lines().next().unwrap_or_default()
     )))
 }

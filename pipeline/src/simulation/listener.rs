@@ -61,8 +61,10 @@ impl Stage {
             (None, Extent::Profile) => "following a job".to_owned(),
             (None, Extent::FirstRuns) => "trying other workloads".to_owned(),
             (None, _) => "trying orders without a fault".to_owned(),
-            (Some(noun), Extent::CorePoints) => format!("trying {noun} at the core points"),
-            (Some(noun), Extent::AllPoints) => format!("trying {noun} at each point"),
+            (Some(noun), Extent::CorePoints) => {
+                format!("trying {noun} at the claim, the handler and the acknowledgment")
+            }
+            (Some(noun), Extent::AllPoints) => format!("trying {noun} at each place"),
             (Some(noun), Extent::RecoveryPoints) => format!("trying {noun} during a recovery"),
             (Some(noun), Extent::FirstRuns) => format!("trying {noun} with other workloads"),
             (Some(noun), _) => format!("trying {noun} at random"),
@@ -156,7 +158,7 @@ impl fmt::Display for Stage {
                     let millis = started.elapsed().as_millis() as u64 * left / used;
                     write!(
                         f,
-                        "{activity} (going on beyond the budget until every row has its core points; \
+                        "{activity} (going on beyond the budget until every row has a result; \
                          about {} left)",
                         rough_duration_text(millis.next_multiple_of(1_000))
                     )
@@ -193,11 +195,11 @@ mod tests {
         let stage = crashes(Extent::AllPoints, &meter);
         assert_eq!(
             text_after(150, &stage),
-            "trying a crash at each point (1,850 of 2,000 steps left)"
+            "trying a crash at each place (1,850 of 2,000 steps left)"
         );
         assert_eq!(
             text_after(2_000, &stage),
-            "trying a crash at each point (finishing beyond the budget; at most 350 steps left)"
+            "trying a crash at each place (finishing beyond the budget; at most 350 steps left)"
         );
         assert_eq!(
             text_after(100, &Stage::shrinking(&meter.gauge, 300)),
@@ -216,7 +218,7 @@ mod tests {
         let stage = crashes(Extent::CorePoints, &meter).expecting(6_000, &meter);
         let text = text_after(3_000, &stage);
         assert!(
-            text.contains("until every row has its core points; about"),
+            text.contains("until every row has a result; about"),
             "{text}"
         );
     }

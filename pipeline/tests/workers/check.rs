@@ -287,7 +287,8 @@ impl Check {
             charged: found.map(|found| found.counts.steps),
             status: report.status(),
             lines: render(&report, DEFAULT_WIDTH, false).lines().count() + SURROUNDING_LINES,
-            verbose: (report.status() == Status::Pass).then(|| render(&report, WIDTH, true)),
+            verbose: render(&report, WIDTH, true),
+            notes: Vec::from_iter(report.result().iter().flat_map(|it| it.note_texts())).join("\n"),
             text,
             steps,
         }
@@ -351,8 +352,10 @@ pub(crate) struct Report {
     pub(crate) charged: Option<u64>,
     /// The number of lines that the command would print into a pipe.
     lines: usize,
-    /// The report with `-v`, if the check has passed.
-    verbose: Option<String>,
+    /// The report with `-v`.
+    verbose: String,
+    /// All notes, one on each line.
+    notes: String,
     steps: u64,
 }
 
@@ -441,7 +444,7 @@ impl Report {
         self
     }
 
-    /// Asserts that the report of a pass contains `text` with `-v`, and only then.
+    /// Asserts that the report contains `text` with `-v`, and only then.
     #[track_caller]
     pub(crate) fn assert_says_if_verbose(&self, text: &str) -> &Report {
         assert!(
@@ -452,13 +455,15 @@ impl Report {
         self
     }
 
-    /// Asserts that the report does not contain `text`. That of a pass must not do so with `-v` either.
+    /// Asserts that the report does not contain `text`. That of a pass must not do so with `-v` either, and that
+    /// of any other result not in the notes that `-v` adds.
     #[track_caller]
     pub(crate) fn assert_omits(&self, text: &str) -> &Report {
-        assert!(
-            !self.says(text) && !self.says_if_verbose(text),
-            "the report has: {text}"
-        );
+        let is_hidden = match self.status {
+            Status::Pass => self.says_if_verbose(text),
+            _ => self.notes.contains(text),
+        };
+        assert!(!self.says(text) && !is_hidden, "the report has: {text}");
         self
     }
 
@@ -481,9 +486,9 @@ impl Report {
         contains_unwrapped(self.verbose_text(), text)
     }
 
-    /// Returns the report of a pass with `-v`, or an empty string if the check has not passed.
+    /// Returns the report with `-v`.
     pub(crate) fn verbose_text(&self) -> &str {
-        self.verbose.as_deref().unwrap_or_default()
+        &self.verbose
     }
 }
 

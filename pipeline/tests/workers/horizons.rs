@@ -10,7 +10,7 @@ use crate::poller::{
     DELETE, Idle, Poller, claim, finish, ids, lease, queue, queue_with, report_handled, run, sleep,
 };
 
-const ASSUMPTION: &str = "Rowlock assumes that all maintenance runs within that many polls";
+const ASSUMPTION: &str = "Rowlock assumes that a task that counts polls runs within";
 
 /// Returns the check of one worker that polls four times a second, and releases all jobs after every 2,000
 /// polls. It deletes a handled job only if it `acknowledges`.
@@ -56,12 +56,13 @@ fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
         .run()
         .assert_inconclusive("a job may have been lost")
         .assert_says("crash unknown")
-        .assert_says("of skipped time and")
+        .assert_says("simulated hours, but the budget sufficed to follow every poll only for")
         .assert_says("FAULT: crashes")
         .assert_says("--budget 20000");
     check(20_000)
         .run()
         .assert_fails("none: once; crash: NEVER")
+        .assert_says("the job was still not handled after 25 simulated hours")
         .assert_says(ASSUMPTION);
 }
 
@@ -71,6 +72,7 @@ fn the_horizon_extends_the_default_budget_of_a_check_without_a_table() {
     let report = check.run();
     report
         .assert_says("violated: at least once")
+        .assert_says("the job was still not finished after")
         .assert_says(ASSUMPTION);
     assert!(report.steps() > 30_000);
 }

@@ -55,7 +55,7 @@ fn assert_survives_outages(check: Check) -> Report {
     let report = check.sweep(Outage).run();
     report
         .assert_passes("none: once; outage: twice")
-        .assert_says("at 3 of 3 points")
+        .assert_says("at 3 of 3 places")
         .assert_omits("faults at only")
         .assert_omits(UNTESTED);
     report
@@ -239,7 +239,7 @@ fn a_worker_gives_up_after_a_hundred_quick_attempts() {
         .assert_says("the database refuses a new connection")
         .assert_says("would match now, but has not run since")
         // The counterexample is shrunk to an outage for which a confirmation can wait.
-        .assert_says("the database is down for 115 s")
+        .assert_says_if_verbose("note: in this run the database is down for 115 s")
         // The other worker is made to crash only in order to test the stalled one.
         .assert_omits("crashed in step");
 }
@@ -294,7 +294,7 @@ fn the_crash_in_the_test_of_one_worker_does_not_cure_another() {
     let report = check.sweep(Outage).run();
     report
         .assert_fails(STALLED)
-        .assert_says("found in episode 2 of");
+        .assert_says_if_verbose("found in random run 2 of");
 }
 
 /// After an outage, the worker only listens, and a notification makes it exit. The job of its test alone
@@ -317,7 +317,7 @@ fn a_job_that_arrives_during_an_outage_is_lost() {
         .sweep(Outage)
         .run()
         .assert_fails("none: once; outage: NEVER")
-        .assert_says("the database is down for 5 s");
+        .assert_says_if_verbose("note: in this run the database is down for 5 s");
 }
 
 /// The handler waits, writes a record and reports its job. If that write fails, the worker stalls, unless

@@ -64,7 +64,7 @@ fn assert_passes(check: Check, result: &str, note: Option<&str>) -> Report {
     let report = check.faults("delay,shutdown").budget(12_000).run();
     report
         .assert_passes(&format!("none: once; {result}"))
-        .assert_says("at 3 of 3 points")
+        .assert_says("at 3 of 3 places")
         .assert_omits("faults at only")
         .assert_omits("it is unknown whether")
         .assert_omits("your deployment must restart it")
@@ -126,7 +126,7 @@ fn assert_loses_job(check: Check) {
         .sweep(Shutdown)
         .run()
         .assert_fails("none: once; shutdown: NEVER")
-        .assert_says("and ends within a second")
+        .assert_says_if_verbose("and ends within a second")
         .assert_omits("crashed in step");
 }
 

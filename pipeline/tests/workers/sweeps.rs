@@ -24,8 +24,8 @@ fn a_crash_loses_a_job_that_is_deleted_before_its_handler() {
     report
         .assert_fails("none, delay: once; crash: NEVER")
         .assert_says("handled` was never reported")
-        .assert_says("crashes in step")
-        .assert_says("of series 3");
+        .assert_says_if_verbose("crashes in step")
+        .assert_says_if_verbose("of series 3");
     assert!(report.text().lines().count() <= 40);
 }
 
@@ -231,7 +231,7 @@ fn faults_are_aimed_at_writes_behind_a_pooler() {
     let report = worker.check().with("pooler", 2).sweep(Drop).run();
     report
         .assert_passes("none: once; drop: twice")
-        .assert_says("at 2 of 2 points");
+        .assert_says("at 2 of 2 places");
 }
 
 /// The worker marks its job as done before the handler, and runs the handler even if that has failed.

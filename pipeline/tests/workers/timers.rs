@@ -35,7 +35,7 @@ fn a_lease_of_hours_is_not_a_lost_job() {
         .budget(4_000)
         .run()
         .assert_passes("none, delay: once; crash: twice")
-        .assert_says_if_verbose("no preemptions between table locks");
+        .assert_says_if_verbose("statements not interrupted between table locks");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_job_that_is_never_acknowledged_runs_again_after_a_day() {
         .run()
         .assert_violates("at most once")
         .assert_says("happened twice")
-        .assert_says("this run has no fault");
+        .assert_says_if_verbose("this run has no fault");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_fast_timer_without_an_effect_does_not_use_up_the_budget() {
     let report = check.sweep(Crash).budget(3_000).run();
     report
         .assert_passes("none: once; crash: twice")
-        .assert_says("at 3 of 3 points");
+        .assert_says("at 3 of 3 places");
 }
 
 #[test]

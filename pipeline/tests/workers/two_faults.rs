@@ -49,11 +49,11 @@ fn a_crash_between_the_two_writes_of_a_reaper_loses_the_job() {
     reaping_queue(false)
         .run()
         .assert_fails("none: once; crash: NEVER after two faults")
-        .assert_says("and during the recovery");
+        .assert_says_if_verbose("and during the recovery");
     reaping_queue(true)
         .run()
         .assert_passes("none: once; crash: twice")
-        .assert_says("at 4 of 4 points");
+        .assert_says("at 4 of 4 places");
 }
 
 /// Returns the check of workers that take over an expired job only once. If they `release` it in a second write,

@@ -340,21 +340,17 @@ fn pinned_outcome(pinned: &ReplayReport) -> String {
     format!("pinned schedule `{}`: {}", pinned.schedule, pinned.result())
 }
 
-/// Returns the size of the search, such as `412 states, 1,377 statements`, and its duration if that
-/// is to be reported. If the search found a violation, its size is of little interest and is
-/// included only in verbose mode. Beside a table of faults, which has the details, the steps suffice,
-/// and a pass needs not even those.
+/// Returns the size of the search in verbose mode, such as `412 states, 1,377 statements`, and its
+/// duration if that is to be reported. An inconclusive check with a table of faults always states its
+/// steps, since the user may have to choose a larger budget.
 fn statistics(report: &CaseReport, verbose: bool) -> String {
+    let is_open = report.violation().is_none() && !report.has_passed();
     let mut parts = match report.exploration() {
-        _ if !verbose && report.violation().is_some() => Vec::new(),
-        Some(found) if !verbose && !found.faults.rows.is_empty() && report.has_passed() => {
-            Vec::new()
-        }
-        Some(found) if !verbose && !found.faults.rows.is_empty() && found.counts.steps > 0 => {
+        Some(found) if verbose => counts(found),
+        Some(found) if is_open && !found.faults.rows.is_empty() && found.counts.steps > 0 => {
             vec![pluralize(found.counts.steps, "step")]
         }
-        Some(found) => counts(found),
-        None => Vec::new(),
+        _ => Vec::new(),
     };
     parts.extend(
         report
@@ -371,7 +367,7 @@ fn counts(exploration: &Exploration) -> Vec<String> {
         // A check that finished without a violation already states the number of episodes in its
         // table, so the number is not repeated here.
         let is_told = exploration.verdict.is_clean_sample();
-        parts.extend((!is_told).then(|| pluralize(live.episodes, "episode")));
+        parts.extend((!is_told).then(|| pluralize(live.episodes, "random run")));
         parts.push(format!(
             "{live}; {}",
             pluralize(counts.program_runs, "program run")
@@ -394,7 +390,7 @@ fn counts(exploration: &Exploration) -> Vec<String> {
     parts
 }
 
-/// Describes the work of a stage, as in `trying a crash at the core points: 900 steps, 40 rounds, 5 starts`.
+/// Describes the work of a stage, as in `trying a crash at each place: 900 steps, 40 rounds, 5 starts`.
 fn stage_line(stage: &StageCost) -> String {
     let counts = [
         (stage.steps, "step"),
@@ -442,7 +438,7 @@ fn remarks(report: &CaseReport, options: &RenderOptions) -> String {
     let notes = report
         .result()
         .into_iter()
-        .flat_map(|result| result.notes_after_table(is_short));
+        .flat_map(|result| result.notes_after_table(options.verbose));
     lines.extend(notes.map(|note| (format!("note: {note}"), palette.warn)));
     if let Some(violation) = report.violation() {
         let plans = plans::describe(&violation.schedule.plans).into_iter();

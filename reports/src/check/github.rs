@@ -4,6 +4,7 @@
 
 use std::fmt;
 
+use rowlock_model::note::Placement;
 use rowlock_model::redact::Secrets;
 use rowlock_model::verdict::Violation;
 use rowlock_scenarios::Source;
@@ -171,7 +172,9 @@ fn remarks(report: &CaseReport) -> Vec<Annotation> {
             .and_then(|found| crate::faults::text(&found.faults));
         all.extend(table.map(|table| annotation("notice", detail::outcome(report), table)));
         let note = |text: &str| annotation("notice", "note".to_owned(), text.to_owned());
-        let notes = report.result().map(|result| result.note_texts());
+        let notes = report
+            .result()
+            .map(|result| result.texts_where(|note| note.placement != Placement::Verbose));
         all.extend(notes.into_iter().flatten().map(note));
     }
     all

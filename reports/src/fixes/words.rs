@@ -182,7 +182,7 @@ impl Fix {
                 pluralize(runs, "run")
             ),
             Some(runs) => pluralize(runs, "run"),
-            None => format!("every order ({})", pluralize(self.states, "state")),
+            None => "every order".to_owned(),
         };
         let caveat = self.left_out.iter().map(|text| format!("; {text}"));
         let mut text = format!(

@@ -164,10 +164,7 @@ impl ProgramScenario {
             ..Source::new(self.name.as_str(), listing.text)
         });
         if self.command.is_empty() || !(1..=16).contains(&self.count) {
-            reader.problem(
-                texts.title.clone(),
-                "expected a program and 1 to 16 instances",
-            );
+            reader.problem(texts.title.clone(), "expected a program and 1 to 16 copies");
         }
         check_label(&self.process, texts.title.clone(), &mut reader);
         let mut cases = Vec::new();

@@ -200,7 +200,7 @@ impl Stop {
             ))
             .hint(
                 "take the lock in the database instead, or check on a real server, where the \
-                 instances of the program share their files",
+                 copies of the program share their files",
             ),
             Stop::Service(error) => because(&format!("`{name}` {error}"))
                 .hint("the service must be running during the check"),

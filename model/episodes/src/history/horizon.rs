@@ -69,10 +69,10 @@ impl Horizon {
         self.project(self.cost).max(HORIZON_STEPS)
     }
 
-    /// Describes the horizon, as in `10 min with exact timers (1,200 polls)`.
+    /// Describes the horizon, as in `10 min (1200 polls)`.
     pub(crate) fn text(self) -> String {
         let polls = counted(self.polls, "poll", "polls");
-        format!("{} with exact timers ({polls})", duration(self.micros))
+        format!("{} ({polls})", duration(self.micros))
     }
 }
 

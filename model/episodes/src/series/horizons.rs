@@ -5,7 +5,7 @@ use rowlock_model::fault::RowNote;
 use super::state::SeriesRun;
 use crate::history::{Ending, Record};
 use crate::plan::Plan;
-use crate::time::{FINAL_SETTLING, duration};
+use crate::time::{FINAL_SETTLING, simulated_time};
 
 impl SeriesRun<'_> {
     /// Returns whether the result `once` in the row of the series rests on the episode of `plan`.
@@ -46,9 +46,9 @@ impl SeriesRun<'_> {
         }
         let horizon = horizon.unwrap_or_default();
         let text = format!(
-            "a handled job stays in the database unchanged, so a worker may take it again; the budget \
-             sufficed only for {} of skipped time and {}",
-            duration(end.micros - summary.episode.since - horizon.micros),
+            "a handled job stays in the database unchanged, so a worker may take it again; none did \
+             within {}, but the budget sufficed to follow every poll only for {}",
+            simulated_time(end.micros - summary.episode.since),
             horizon.text()
         );
         let row = self.judge.tally.faults.row(self.series.fault);

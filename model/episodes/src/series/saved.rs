@@ -137,7 +137,7 @@ impl SeriesRun<'_> {
                 Err(Halt::Failed(failure))
             }
             Err(Halt::Unknown(Unknown::Discarded(_) | Unknown::JobInDoubt)) => {
-                inconclusive("its episode is inconclusive")
+                inconclusive("its random run is inconclusive")
             }
             Err(Halt::Unknown(Unknown::FailsAlone(_) | Unknown::LostAlone(_))) => inconclusive(
                 "a property fails when one worker runs alone, possibly for another reason",

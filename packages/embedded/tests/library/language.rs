@@ -215,7 +215,7 @@ fn scope_states_a_bound_only_if_the_search_meets_what_it_counts() {
         ("1 clock advance", read, sleep),
         ("2 rounds per process", read, retried),
         ("1 cancellation", read, canceled),
-        ("2 preemptions", sleep, write),
+        ("statements interrupted up to twice", sleep, write),
     ] {
         for (step, is_stated) in [(unaffected, false), (affected, true)] {
             let found = check(&after_pick("", step, bounds)).expect("the scenario is valid");
@@ -231,7 +231,7 @@ fn a_search_that_could_not_look_for_preemptions_states_that_bound() {
     let violated = "never = [{ name = 'written', sql = 'SELECT id FROM t WHERE v = 1' }]";
     for (rest, clause) in [
         ("bounds = { preemptions = 0 }", "atomic statements"),
-        (violated, "2 preemptions"),
+        (violated, "statements interrupted up to twice"),
     ] {
         let found = check(&after_pick("", step, rest)).expect("the scenario is valid");
         let scope = found.scope.to_string();

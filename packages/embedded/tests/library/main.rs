@@ -305,14 +305,17 @@ fn sleep_that_never_ends_fails_the_assertion() {
         late_writer(1).bounds(with_sleeps(0)).assert_holds();
     });
     let expected = format!(
-        "vacuous: `late` never wakes up from the sleep at {}:",
+        "vacuous (nothing was tested): `late` never wakes up from the sleep at {}:",
         file!()
     );
     assert!(text.contains(&expected), "{text}");
     let text = panic_text(|| {
         late_writer(3).assert_holds();
     });
-    assert!(text.contains("vacuous: `late` never finishes"), "{text}");
+    assert!(
+        text.contains("vacuous (nothing was tested): `late` never finishes"),
+        "{text}"
+    );
     late_writer(3)
         .bounds(with_sleeps(3))
         .assert_violated("not negative");
@@ -411,7 +414,9 @@ fn holds_is_displayed_with_its_scope_and_notes() {
     );
     let scope = exploration.scope.to_string();
     assert!(
-        scope.contains("; 1 copy of adder, 1 copy of careless; no faults; 2 preemptions"),
+        scope.contains(
+            "; 1 copy of adder, 1 copy of careless; no faults; statements interrupted up to twice"
+        ),
         "{scope}"
     );
 }

@@ -118,10 +118,10 @@ def make_result(
     """
     case, confirmation = objects["case"], objects.get("confirmation", {})
     counts = case.get("counts", {})
-    # A pass can have a shorter table, scope and list of notes for its report.
+    # A case can have a shorter table, scope and list of notes for its report.
     shown = {**case, **case.get("short", {})}
     if "counterexample" in objects:
-        notes = (f"note: {note}" for note in case.get("notes", ()))
+        notes = (f"note: {note}" for note in shown.get("notes", ()))
         lines = [objects["counterexample"]["text"], *notes]
     else:
         lines = _describe(shown)
@@ -162,8 +162,6 @@ def _describe(case: Mapping[str, Any]) -> list[str]:
     lines = [_claim(case)]
     if case.get("detail", "") not in case["found"]:
         lines.append(case["detail"])
-    if "live" not in case and "counts" in case and "program_runs" in case:
-        lines.append(f"states: {case['counts']['states']}, program runs: {case['program_runs']}")
     if "scope" in case:
         lines.append(f"scope: {case['scope']}")
     lines += [f"note: {note}" for note in case.get("notes", ())]

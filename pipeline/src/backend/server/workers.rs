@@ -133,7 +133,7 @@ impl Server<'_> {
         interrupt: &'b dyn Fn() -> ControlFlow<String>,
     ) -> Result<Result<RealDatabase<'b>, String>, Failure> {
         let Some(target) = &self.searched.target else {
-            return Ok(Err("a scan has no episodes".to_owned()));
+            return Ok(Err("a scan has no random runs".to_owned()));
         };
         let sandbox = self.context.config.sandbox;
         RealDatabase::open(&self.original, target, sandbox, interrupt)
@@ -286,7 +286,7 @@ impl Server<'_> {
         let stop = real::interruption(self.last.time_limit);
         let database = match self.open_for_episodes(&stop)? {
             Ok(database) => database,
-            Err(reason) => return Ok(inapplicable(&format!("it needs episodes, and {reason}"))),
+            Err(reason) => return Ok(inapplicable(&format!("it needs random runs, and {reason}"))),
         };
         let options = self.episode_options();
         let case = for_episodes(&self.original);

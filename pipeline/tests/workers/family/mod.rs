@@ -249,7 +249,7 @@ mod designs {
             .assert_passes(WITH_HEARTBEATS)
             .assert_says("was still running 30 s after SIGTERM")
             .assert_says("faults at only")
-            .assert_says_if_verbose("the budget was too small for a fault at every point");
+            .assert_says_if_verbose("the budget was too small for a fault at every place");
     }
 
     #[test]
@@ -400,7 +400,8 @@ mod bugs {
         let check = CRON.with(Bug::SchedulerLooksBackOneTick);
         let report = check.first_series().run();
         report
-            .assert_says("this run has no fault, and timers fire up to")
+            .assert_says_if_verbose("this run has no fault")
+            .assert_says("timers fire up to")
             .assert_fails("none: once; delay: NEVER");
     }
 

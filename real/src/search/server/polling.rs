@@ -136,7 +136,7 @@ pub(super) fn finish_work(
     while let Some(missing) = checks.at_end(run)? {
         if rounds == UNSEARCHED_WAKEUPS || !options.finishes_jobs || !run.has_resting_worker() {
             let when = if run.has_resting_worker() {
-                format!("after {rounds} further wake-ups of each worker")
+                format!("after {rounds} further polls of each worker")
             } else {
                 "when all workers had stopped".to_owned()
             };

@@ -148,7 +148,7 @@ impl LiveProgram for Shared {
         let loss = || Note::assumption(format!("`{name}` {UNNOTICED_LOSS}")).in_background();
         let cancel = || {
             Note::coverage(format!(
-                "`{name}` asked the server to cancel a statement; in the random runs (episodes), that \
+                "`{name}` asked the server to cancel a statement; in the random runs, that \
                  request always came too late, so no statement was aborted"
             ))
         };
