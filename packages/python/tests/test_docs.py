@@ -28,9 +28,12 @@ from rowlock import Explorer, find_binary
 tomllib = import_tomllib()
 
 ROOT = Path(__file__).resolve().parents[3]
+# No pattern may match model/claims/README.md, whose Rust blocks are doctests of that crate.
 PATTERNS = ["README.md", "CONTRIBUTING.md", "docs/**/*.md", "*/README.md", "examples/*/README.md"]
 PATTERNS += ["packages/*/README.md", "xtask/*/README.md"]
-DOCUMENTS = sorted(str(file.relative_to(ROOT)) for p in PATTERNS for file in ROOT.glob(p))
+# The tests that generate these pages compare them with the code.
+GENERATED = {"docs/reference/cli.md", "docs/reference/keys.md"}
+DOCUMENTS = sorted({str(f.relative_to(ROOT)) for p in PATTERNS for f in ROOT.glob(p)} - GENERATED)
 OVERWRITE = os.environ.get("TRYCMD") == "overwrite"
 RUN_SLOW = os.environ.get("ROWLOCK_SLOW_DOCS", "0") != "0"
 
@@ -43,7 +46,7 @@ CARGO_RUN = re.compile(r"^cargo run (--release )?-p rowlock-cli --")
 # The parts of the output that depend on the machine, or on how much work fits into a budget.
 VARIABLE = [
     (re.compile(r" *\b\d+(\.\d+)? ?m?s\b"), " [time]"),
-    (re.compile(r"\b\d[\d,]* episodes?\b"), "[episodes]"),
+    (re.compile(r"\b\d[\d,]* random runs?\b"), "[random runs]"),
     (re.compile(r"\b(PostgreSQL|MySQL|MariaDB) \d+(\.\d+)+"), r"\1 [version]"),
 ]
 
@@ -362,7 +365,7 @@ def test_a_command_of_the_readme_must_run_in_the_root_of_the_clone(tmp_path):
 @pytest.mark.usefixtures("real_server")
 def test_the_first_scan_of_the_guide_runs_although_it_is_slow(tmp_path):
     """Without this test, only the slow examples would scan a whole Django project."""
-    document = "docs/how-to/scan.md"
+    document = "docs/scan.md"
     sandbox = Sandbox(tmp_path, document)
     sandbox.runs_slow_blocks = True
     scan = next(b for b in blocks((ROOT / document).read_text()) if b.directive("output of"))
@@ -399,4 +402,4 @@ def test_a_wrong_example_is_rejected(language, text, tmp_path, monkeypatch):
     monkeypatch.setitem(globals(), "OVERWRITE", False)
     [block] = blocks(f"```{language}\n{text}```\n")
     with pytest.raises(AssertionError):
-        check_block(block, Sandbox(tmp_path, "docs/README.md"))
+        check_block(block, Sandbox(tmp_path, "docs/workers.md"))
