@@ -1,4 +1,4 @@
-//! Tests the live mode, which checks workers that never exit, with real processes.
+//! Tests the episodes, which check workers that never exit, with real processes.
 //!
 //! `pipeline/tests/workers` tests the decisions of the episodes, with workers in memory.
 

@@ -33,26 +33,26 @@ pub enum ClientAction {
     Receive(Arc<str>),
     /// An external program sends the HTTP request with this description to another service.
     Call(Arc<str>),
-    /// Rowlock begins to enqueue the job with this number. This occurs only in the [live
-    /// mode](crate::live), which checks workers that never exit.
+    /// Rowlock begins to enqueue the job with this number. This occurs only in
+    /// [episodes](crate::live), which check workers that never exit.
     Enqueue(u32),
     /// Rowlock decides to add the job with this number in a transaction that stays open while the next
-    /// job is added. This occurs only in the [live mode](crate::live).
+    /// job is added. This occurs only in [episodes](crate::live).
     HoldCommit(u32),
     /// Rowlock lets the transaction commit that [`HoldCommit`](Self::HoldCommit) has kept open.
     ReleaseCommit(u32),
     /// Rowlock delays the database's next reply to an external program, to simulate a slow network.
-    /// This occurs only in the [live mode](crate::live).
+    /// This occurs only in [episodes](crate::live).
     HoldReply,
     /// Rowlock delivers the reply that [`HoldReply`](Self::HoldReply) has delayed.
     DeliverReply,
     /// An external program accesses its SQLite file. The text describes how, such as
     /// `read the database`.
     UseFile(Arc<str>),
-    /// An outage or a shutdown reaches a worker. This occurs only in the [live mode](crate::live).
+    /// An outage or a shutdown reaches a worker. This occurs only in [episodes](crate::live).
     Disrupt(Disruption),
     /// Rowlock releases a worker that it has stopped before the event with this text. This occurs only in
-    /// the [live mode](crate::live).
+    /// [episodes](crate::live).
     Release(Release, Arc<str>),
 }
 

@@ -1,5 +1,6 @@
-//! Types for the *live mode*, the stage of a check that runs programs under random schedules. It
-//! covers what the exhaustive search leaves out, such as the later polls of a worker.
+//! Types for the episodes, the stage of a check that runs programs under random schedules. That stage
+//! covers what the exhaustive search leaves out, such as the later polls of a worker. In the names of
+//! types, functions and JSON keys that concern it, the word `live` stands for this stage.
 //!
 //! The workers start once, and handle many jobs under a seeded random scheduler that also injects
 //! faults. An *episode* adds a few jobs, usually injects at most one fault, and lasts until the jobs
@@ -40,7 +41,7 @@ pub fn late_job<'a>(
     })
 }
 
-/// The parameters of a check in the live mode, which runs workers that never exit under random
+/// The parameters of the episodes of a check, which run workers that never exit under random
 /// schedules and faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveScope {
@@ -52,7 +53,7 @@ pub struct LiveScope {
     pub series: Option<u32>,
 }
 
-/// Statistics on the jobs, events and injected faults of a check in the [live mode](crate::live).
+/// Statistics on the jobs, events and injected faults of the [episodes](crate::live) of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCounts {
     /// The number of episodes (random batches of jobs and faults) that have ended, or have violated

@@ -91,7 +91,7 @@ pub struct Scope {
     pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
-    /// The parameters of the live mode, if the check has used it. That mode checks workers that
+    /// The parameters of the episodes, if the check has run any. Episodes check workers that
     /// never exit by giving them a few jobs at a time under a random schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<LiveScope>,
@@ -247,7 +247,7 @@ impl Scope {
     }
 
     /// Returns the phrases, such as `no faults`, that describe the scope of a check of workers that
-    /// never exit (the [live mode](crate::live)). Such a check consists of *episodes*, each of
+    /// never exit. Such a check consists of [*episodes*](crate::live), each of
     /// which adds a few jobs and usually injects at most one fault. A bound on faults therefore only
     /// says whether that kind of fault may occur.
     fn live_clauses(&self) -> Vec<String> {

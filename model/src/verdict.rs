@@ -247,8 +247,8 @@ pub struct Counts {
     /// of them only by exchanging independent statements or identical programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<u64>,
-    /// The numbers of jobs, events and faults, if workers that never exit were checked in the [live
-    /// mode](crate::live).
+    /// The numbers of jobs, events and faults, if workers that never exit were checked in
+    /// [episodes](crate::live).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<Box<LiveCounts>>,
 }

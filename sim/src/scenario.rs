@@ -379,7 +379,7 @@ struct MonitorAdapter {
 }
 
 impl MonitorAdapter {
-    /// Returns whether the process with this index is the one that adds jobs in the live mode. It
+    /// Returns whether the process with this index is the one that adds jobs in episodes. It
     /// comes after all processes that the case declares.
     fn is_producer(&self, process: usize) -> bool {
         process >= self.processes.len()

@@ -1,4 +1,4 @@
-//! The live mode, which tests programs with random schedules where a search cannot cover them all.
+//! Episodes, which test programs with random schedules where a search cannot cover them all.
 //!
 //! An *episode* consists of some jobs and usually at most one fault, and lasts until the jobs are done. A *run* is
 //! the sequence of episodes that the same running workers handle after one start from the setup. A *series*
@@ -36,7 +36,7 @@
 //!    some plan reveals the bug. Do not add a scenario to the series.
 //! 3. If the rules cannot express that plan, add a trigger, an action or a parameter. Never let the runner
 //!    ask which scenario it is running.
-//! 4. If the judge must draw a new conclusion, add the record that it needs, and test it on a handwritten
+//! 4. If the judge must draw a new conclusion, add the record that it needs, and test it on a literal
 //!    history in `judge/tests.rs`.
 
 mod catalog;

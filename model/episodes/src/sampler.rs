@@ -1,4 +1,4 @@
-//! The source of the random decisions of the live mode.
+//! The source of the random decisions of the episodes.
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};

@@ -1,4 +1,4 @@
-//! Describes a counterexample of the live mode in notes, and supplies what its
+//! Describes a counterexample from an episode in notes, and supplies what its
 //! [story](rowlock_model::story) needs from the history of the run.
 
 use rowlock_model::Property;
@@ -186,7 +186,7 @@ fn loss_note(history: &History) -> Option<Note> {
     Some(Note::hint(text))
 }
 
-/// Returns the notes that describe a counterexample of the live mode, such as its fault and its
+/// Returns the notes that describe a counterexample from an episode, such as its fault and its
 /// late timers, and its stalled worker, if it has one. `violation` is the replay of the run with this
 /// `history` and `finding`, which may have been shrunk. `series` and `episode` are the numbers of those in
 /// which the violation was first found.

@@ -1,4 +1,4 @@
-//! Lengths of simulated time. The live mode measures all times in microseconds.
+//! Lengths of simulated time. The episodes measure all times in microseconds.
 
 use rowlock_model::fault::FaultKind;
 use rowlock_model::live::rough_duration_text;

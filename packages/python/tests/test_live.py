@@ -1,4 +1,4 @@
-"""The live mode, with a function that polls forever.
+"""Tests the episodes with a function that polls forever.
 
 `pipeline/tests/workers` tests the decisions of the episodes, with workers in memory.
 """

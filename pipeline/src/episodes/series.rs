@@ -1,5 +1,4 @@
-//! Runs programs through *episodes*, each with a few jobs, a random order and usually at most one fault. This
-//! stage of a check is called the *live mode*.
+//! Runs programs through *episodes*, each with a few jobs, a random order and usually at most one fault.
 //!
 //! The episodes are divided into [series](super), each of which starts the programs from the
 //! initial state, on a simulator or on a real database. [`combine`] derives the verdict from their results.

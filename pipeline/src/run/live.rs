@@ -1,4 +1,4 @@
-//! Confirms a finding of the live mode on a real server.
+//! Confirms a finding from an episode on a real server.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
 }
 
 impl Checker<'_> {
-    /// Like [`add_confirmation`](Self::add_confirmation), for a finding of the live mode.
+    /// Like [`add_confirmation`](Self::add_confirmation), for a finding from an episode.
     pub(super) fn add_live_confirmation(
         &mut self,
         backend: &mut dyn Backend,

@@ -205,7 +205,7 @@ impl ExploreOptions {
         }
     }
 
-    /// Returns the seed of a case in the live mode. It is [`live_seed`](Self::live_seed), or else
+    /// Returns the seed for the episodes of a case. It is [`live_seed`](Self::live_seed), or else
     /// that of its file, or else [`program_seed`](Self::program_seed).
     pub fn seed(&self, case: &Case) -> u64 {
         self.live_seed

@@ -31,7 +31,7 @@ pub struct ProgramScenario {
     pub isolation: Vec<Isolation>,
     /// A program that runs before the setup, with its arguments, or nothing.
     pub setup_command: Vec<String>,
-    /// The script that adds a job, in the live mode.
+    /// The script that adds a job for the workers.
     pub enqueue: Option<String>,
     /// The program that does so instead, with its arguments, or nothing.
     pub enqueue_command: Vec<String>,

@@ -591,7 +591,7 @@ impl Explorer {
         );
         let mut output = Vec::new();
         let started = global.and_then(|mut global| {
-            // The live mode compares no states, and cannot start again to track more.
+            // Episodes compare no states, and cannot start again to track more.
             if !global.config.is_live {
                 global.db.track_only_observed();
             }

@@ -13,7 +13,7 @@
 //! * `property` checks invariants, races, serializability and liveness on what the state records.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
-//! * `search` contains the exhaustive and random searches and the live mode, and replays and
+//! * `search` contains the exhaustive and random searches and the episodes, and replays and
 //!   shrinks counterexamples. The exhaustive search can run on several threads.
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.

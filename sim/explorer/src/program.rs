@@ -202,7 +202,7 @@ pub trait ExternalProgram {
     fn timed_out_request(&self, last_step: usize) -> Option<RequestOrigin>;
 }
 
-/// The explorer's interface to an unmodified program in the [live mode](crate::Explorer::live).
+/// The explorer's interface to an unmodified program in [episodes](crate::Explorer::live).
 pub trait LiveProgram {
     /// Returns the number of times that the program has been started.
     fn runs(&self) -> u64;
@@ -504,8 +504,8 @@ impl ProcessSpec {
         self
     }
 
-    /// Declares that the process represents an unmodified worker that never exits, which the [live
-    /// mode](crate::Explorer::live) tests with random schedules. For an exhaustive search, use
+    /// Declares that the process represents an unmodified worker that never exits, which
+    /// [episodes](crate::Explorer::live) test with random schedules. For an exhaustive search, use
     /// [`external`](Self::external) instead.
     #[doc(hidden)]
     #[must_use]
@@ -515,7 +515,7 @@ impl ProcessSpec {
     }
 
     /// Returns whether the process represents an unmodified external program, either in a search or
-    /// in the live mode.
+    /// in episodes.
     pub(crate) fn is_program(&self) -> bool {
         self.external.is_some() || self.live.is_some()
     }

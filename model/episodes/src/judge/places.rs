@@ -1,4 +1,4 @@
-//! The *places* at which the live mode can inject a fault. A place is a distinct statement or event
+//! The *places* at which an episode can inject a fault. A place is a distinct statement or event
 //! of a worker, regardless of its values.
 //!
 //! Nearly all steps of a worker are polls that find nothing, so a fault at a random step would

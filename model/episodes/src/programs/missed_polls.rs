@@ -3,7 +3,7 @@
 //! After a pause or a long job, Tokio's `interval` fires once for every tick that it has missed,
 //! and so do fixed-rate timers in other languages. Such a worker does not sleep for hundreds of
 //! polls, although it has nothing to do. An exhaustive search ends a worker when it is idle and
-//! does not cover later polls, so this worker counts as idle too. In the live mode, it is held back
+//! does not cover later polls, so this worker counts as idle too. In an episode, it is held back
 //! between its polls as if it slept, and so never catches up.
 
 use std::collections::{BTreeMap, BTreeSet};

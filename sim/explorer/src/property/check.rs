@@ -260,7 +260,7 @@ impl GlobalState {
     /// Classifies a state in which nothing can make progress: the processes have finished, or need
     /// more time than the bounds allow, or are blocked forever.
     pub(crate) fn terminal_kind(&mut self) -> TerminalKind {
-        // In the live mode, workers never exit. The caller decides when they have had enough time
+        // In episodes, workers never exit. The caller decides when they have had enough time
         // to be treated as finished.
         if self.config.is_live {
             return if self.has_lost_worker() {

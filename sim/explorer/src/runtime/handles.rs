@@ -321,19 +321,19 @@ impl SimHost {
         RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
     }
 
-    /// Tells the scheduler of the live mode that an outage has refused `count` more connections.
+    /// Tells the scheduler of the episodes that an outage has refused `count` more connections.
     #[doc(hidden)]
     pub fn note_refusals(&self, count: u64) {
         self.emit(super::REFUSALS_EVENT, &[Value::Int(count as i64)]);
     }
 
-    /// Tells the scheduler of the live mode that `SIGTERM` has ended the program at once.
+    /// Tells the scheduler of the episodes that `SIGTERM` has ended the program at once.
     #[doc(hidden)]
     pub fn note_unhandled_signal(&self) {
         self.emit(super::UNHANDLED_SIGNAL_EVENT, &[]);
     }
 
-    /// Waits until the live mode starts this instance of a worker. Returns
+    /// Waits until the scheduler of the episodes starts this instance of a worker. Returns
     /// [`Disruption::StartWithoutServer`] if that happens during an outage.
     pub async fn await_start(&self) -> Option<Disruption> {
         let disruption = Disruption::StartWithoutServer;
@@ -350,12 +350,12 @@ impl SimHost {
         self.emit(super::EXIT_FAILURE_EVENT, &[]);
     }
 
-    /// Asks the scheduler of the live mode to restart this process after it has exited.
+    /// Asks the scheduler of the episodes to restart this process after it has exited.
     pub fn request_restart(&self) {
         self.emit(super::RESTART_EVENT, &[]);
     }
 
-    /// Waits until the scheduler of the live mode decides to add the job with this number, and then
+    /// Waits until the scheduler of the episodes decides to add the job with this number, and then
     /// emits an event about that job for the monitors.
     pub async fn await_job(&self, job: u32) {
         self.perform_one(ENQUEUE, &[ClientAction::Enqueue(job)])
@@ -377,14 +377,14 @@ impl SimHost {
         is_late
     }
 
-    /// Waits until the scheduler of the live mode lets the [late job](Self::await_job_or_late_job) with this
+    /// Waits until the scheduler of the episodes lets the [late job](Self::await_job_or_late_job) with this
     /// number commit.
     pub async fn await_commit(&self, job: u32) {
         self.perform_one(ENQUEUE, &[ClientAction::ReleaseCommit(job)])
             .await;
     }
 
-    /// Tells the scheduler of the live mode that adding the job with this number has failed for
+    /// Tells the scheduler of the episodes that adding the job with this number has failed for
     /// `reason`, and waits until the job is to be added again. That happens only if an injected fault
     /// may have caused the failure. The monitors already know of the job, so they get no event.
     pub async fn await_retry(&self, job: u32, reason: &str) {

@@ -28,19 +28,19 @@ pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};
 /// that reaches such a step is shown with the verdict `incomplete`.
 pub const STOPPED_STEP: &str = "stopped";
 
-/// The event by which a worker in the live mode asks to be started again.
+/// The event by which a worker in an episode asks to be started again.
 pub(crate) const RESTART_EVENT: &str = "restart";
 
-/// The event by which a worker in the live mode says that its program has ended unsuccessfully.
+/// The event by which a worker in an episode says that its program has ended unsuccessfully.
 pub(crate) const EXIT_FAILURE_EVENT: &str = "exit failure";
 
-/// The event by which the process that adds jobs in the live mode says that it has failed. Its value
+/// The event by which the process that adds jobs in an episode says that it has failed. Its value
 /// is the reason.
 pub(crate) const PRODUCER_FAILURE_EVENT: &str = "producer failure";
 
-/// The event by which a worker in the live mode says that an outage has refused its connections. Its
+/// The event by which a worker in an episode says that an outage has refused its connections. Its
 /// value is their number.
 pub(crate) const REFUSALS_EVENT: &str = "refusals";
 
-/// The event by which a worker in the live mode says that `SIGTERM` has ended its program at once.
+/// The event by which a worker in an episode says that `SIGTERM` has ended its program at once.
 pub(crate) const UNHANDLED_SIGNAL_EVENT: &str = "unhandled signal";

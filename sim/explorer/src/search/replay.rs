@@ -312,7 +312,7 @@ impl GlobalState {
         let events = histories.len() - 1;
         let is_counted = |at: usize| {
             let [before, after, last] = [at, at + 1, events].map(|at| histories[at][monitor]);
-            // In the live mode, most events that the monitor counts belong to other jobs than the
+            // In episodes, most events that the monitor counts belong to other jobs than the
             // one that violates the property.
             if self.config.is_live {
                 self.monitors[monitor].contributes(before, after, last)

@@ -59,7 +59,7 @@ pub(crate) struct Config {
     pub(crate) has_notifications: bool,
     /// Whether some process is an external program.
     pub(crate) has_programs: bool,
-    /// Whether this is the live mode, which runs workers that never exit under random schedules.
+    /// Whether the explorer is used for episodes, which run workers that never exit under random schedules.
     /// Those workers are external programs too, but do not set `has_programs`.
     pub(crate) is_live: bool,
     /// The time at which the processes start, in microseconds since 1970, rounded down to the 10 ms
@@ -77,10 +77,10 @@ pub(crate) struct Config {
     pub(crate) has_longest_pauses: bool,
     /// See [`Explorer::of_lasting_workers`](crate::Explorer::of_lasting_workers).
     pub(crate) has_lasting_workers: bool,
-    /// In the live mode, the highest number of a job that may be handled again. While episodes run, that
+    /// For episodes, the highest number of a job that may be handled again. While episodes run, that
     /// is any job, because their judge decides about a repetition. The replay of a counterexample lowers it.
     pub(crate) excused_jobs: u32,
-    /// In the live mode, the events of the jobs that need not be handled, because their handlers have failed. Other
+    /// For episodes, the events of the jobs that need not be handled, because their handlers have failed. Other
     /// end conditions cannot tell such a job from a lost one, so they are not checked unless this is empty.
     pub(crate) exempt_events: Vec<std::sync::Arc<str>>,
     /// Whether the bounds allow a fault that can interrupt a process: a crash, a terminated session,

@@ -1,9 +1,9 @@
-//! The choices that only the live mode has: starting a worker, adding a job, holding back a reply,
-//! a failing handler, and the stages of an outage or a shutdown. The live mode checks workers that never exit, by
+//! The choices that only episodes have: starting a worker, adding a job, holding back a reply,
+//! a failing handler, and the stages of an outage or a shutdown. Episodes check workers that never exit, by
 //! running them under random schedules and faults.
 //!
-//! `GlobalState::choices` lists none of these choices, so only the scheduler of the live mode, or a
-//! replay of its schedule, makes them. No bound on faults applies in this mode, and the clock can
+//! `GlobalState::choices` lists none of these choices, so only the scheduler of the episodes, or a
+//! replay of its schedule, makes them. No bound on faults applies there, and the clock can
 //! advance by any amount.
 
 use rowlock_model::client_action::{ClientAction, Disruption, Release};
@@ -18,7 +18,7 @@ use crate::runtime::{HostResponse, ProcessInput};
 /// Like `START_REQUEST`, for a worker that starts while an outage refuses its connections.
 pub(crate) const OUTAGE_START_REQUEST: u32 = START_REQUEST - 1;
 
-/// Returns whether only the scheduler of the live mode performs an action.
+/// Returns whether only the scheduler of the episodes performs an action.
 pub(super) fn is_unlisted(action: &ClientAction) -> bool {
     matches!(
         action,
@@ -183,8 +183,8 @@ impl GlobalState {
         Ok(())
     }
 
-    /// Returns whether the live mode can apply `choice` in the current state. `enabled` has the
-    /// choices that `GlobalState::choices` lists. In addition to those, the live mode can advance
+    /// Returns whether an episode can apply `choice` in the current state. `enabled` has the
+    /// choices that `GlobalState::choices` lists. In addition to those, an episode can advance
     /// the clock, start a worker, add a job, hold back a reply and disrupt a worker. A disruption can
     /// involve a crash or a terminated session even if the bounds allow neither.
     pub(crate) fn is_live_choice(&self, choice: Choice, enabled: &[Choice]) -> bool {

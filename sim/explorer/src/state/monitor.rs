@@ -156,8 +156,8 @@ pub trait Monitor {
     }
 
     /// Returns whether the step that changed the monitor's state from `before` to `after` is one of
-    /// the causes of a violation. `last` is the state at the end of the violating run. The live
-    /// mode uses this to ignore the events of unrelated jobs. By default, every step that changes
+    /// the causes of a violation. `last` is the state at the end of the violating run. Episodes
+    /// use this to ignore the events of unrelated jobs. By default, every step that changes
     /// the state counts.
     #[doc(hidden)]
     fn contributes(&self, before: &Self::State, after: &Self::State, last: &Self::State) -> bool {

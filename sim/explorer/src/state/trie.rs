@@ -245,9 +245,9 @@ pub(crate) struct Trie {
     /// after one occurrence of an input and not after another. That is reported as nondeterminism
     /// only for other processes, because the recording of a program has its own check.
     is_external: bool,
-    /// The external program that the process represents, except in the live mode.
+    /// The external program that the process represents, except in episodes.
     pub(super) external: Option<Rc<dyn ExternalProgram>>,
-    /// The program that the process represents in the live mode. Its histories are so long that they
+    /// The program that the process represents in episodes. Its histories are so long that they
     /// are not replayed just to check that it is deterministic.
     pub(crate) live: Option<Rc<dyn LiveProgram>>,
     nodes: Vec<Node>,

@@ -1,4 +1,4 @@
-//! The runs of one program in the live mode, and what each has done.
+//! The runs of one program during episodes, and what each has done.
 //!
 //! A history is the sequence of inputs that one run has received, with the run's reaction to each.
 //! The explorer can replay a history to explain a counterexample. It cannot try another input at an
@@ -124,7 +124,7 @@ struct History {
     run: Option<Run>,
 }
 
-/// All runs of one program in a series of the live mode. A series starts the workers from the
+/// All runs of one program in a series of episodes. A series starts the workers from the
 /// initial state, and then repeatedly gives them a few jobs, usually with at most one fault.
 pub(super) struct Histories {
     pub(super) client: Client,
@@ -146,7 +146,7 @@ pub(super) struct Histories {
     pub(super) stops_at_events: bool,
     /// Whether a child process of some run has reported an event.
     pub(super) has_child_event: bool,
-    /// Whether some run has tried to cancel a statement, which has no effect in the live mode.
+    /// Whether some run has tried to cancel a statement, which has no effect in an episode.
     pub(super) has_ignored_cancel: bool,
     /// The first reason why a run could not go on.
     pub(super) cutoff: Option<Leftover>,

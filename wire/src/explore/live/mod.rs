@@ -1,4 +1,4 @@
-//! Runs programs in the live mode, which checks workers that never exit under random schedules.
+//! Runs programs in episodes, which check workers that never exit under random schedules.
 //! Each instance is one real run of the program, and its UUIDs and timestamps are not replaced by
 //! placeholders.
 //!
@@ -36,7 +36,7 @@ use super::client::{Client, UNNOTICED_LOSS};
 use super::playback::Transcript;
 use crate::{Greeting, Pings};
 
-/// The values from which the random seeds of programs are derived in one series of the live mode. A
+/// The values from which the random seeds of programs are derived in one series of episodes. A
 /// series starts the workers from the initial state, and then repeatedly gives them a few jobs, usually
 /// with at most one fault.
 #[derive(Clone, Copy, Debug)]
@@ -50,10 +50,10 @@ pub struct SeriesSeed {
 }
 
 impl Client {
-    /// Returns a process whose instances the live mode starts, and starts again after a crash.
+    /// Returns a process whose instances the episodes start, and start again after a crash.
     ///
     /// A worker may wait for Rowlock's idle signal, which makes it shut down in an exhaustive
-    /// search. It can do so here too, so that one program serves both modes, but the live mode
+    /// search. It can do so here too, so that one program serves both stages, but an episode
     /// never sends the signal.
     ///
     /// `rewriter` changes the statements of the worker, in order to try a fix.

@@ -1,4 +1,4 @@
-//! The simulated processes that represent running programs to the explorer in the live mode.
+//! The simulated processes that represent running programs to the explorer in episodes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

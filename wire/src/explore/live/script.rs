@@ -1,4 +1,4 @@
-//! Adds the jobs of the live mode with a SQL script, as `--enqueue` requests.
+//! Adds the jobs of the episodes with a SQL script, as `--enqueue` requests.
 //!
 //! An application adds jobs from many connections, so a job can become visible after one that was inserted
 //! later. To imitate that, the producer can add a *late job* in a second session, whose transaction stays open

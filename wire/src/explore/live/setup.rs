@@ -1,4 +1,4 @@
-//! Gives the live mode the same initial state in every check.
+//! Gives the episodes the same initial state in every check.
 //!
 //! What a worker does can depend on the age of a row and on the time of day, for example if it has
 //! a periodic task. So the clock starts at a fixed time of day, and the setup command runs on that

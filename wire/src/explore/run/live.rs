@@ -1,4 +1,4 @@
-//! The inputs that a run gets from the scheduler of the live mode: its timers, the numbers of jobs,
+//! The inputs that a run gets from the scheduler of the episodes: its timers, the numbers of jobs,
 //! outages, shutdowns, and the faults that strike a handler.
 
 use std::time::Duration;

@@ -15,7 +15,7 @@
 //!   which the property failed got its result.
 //! * `pooler` recognizes an advisory lock that did not work behind a pooler. That is reported
 //!   instead of the race that the lock should have prevented.
-//! * `jobs` restricts the derivation in the live mode to the job that the violation concerns.
+//! * `jobs` restricts the derivation for an episode to the job that the violation concerns.
 //! * `blame` and `act` derive two statements from the facts: the *check*, whose result went stale,
 //!   and the *act*, which relied on that result. If there is no such pair, `interruption` looks for
 //!   a write after which the process must not be interrupted.

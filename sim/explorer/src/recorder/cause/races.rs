@@ -414,7 +414,7 @@ fn is_unrelated_to_deletion(insert: &Write<'_>, step: usize, log: &Accesses<'_>)
 /// A stale read of a row that the property examined is preferred. If there is none, or another
 /// stale read could be the cause as well, `reorder` is called to try other orders. The result is
 /// marked as ambiguous if that does not decide between them. `has_jobs` says whether the run added
-/// jobs for workers in the live mode.
+/// jobs for workers in an episode.
 fn weigh<'a>(
     effects: &Effects<'a>,
     log: &'a Accesses<'a>,
@@ -496,7 +496,7 @@ fn weigh<'a>(
     found
 }
 
-/// Explains a violation in the live mode by a job that two workers have both claimed. One worker
+/// Explains a violation in an episode by a job that two workers have both claimed. One worker
 /// wrote the job's row after a read that had missed the other worker's write to it, and both then
 /// reported an event that the property counted. The last such job is used.
 ///
@@ -538,7 +538,7 @@ fn double_claim<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Deri
     Some(describe(&log.writes.iter().rev().find_map(links)?, log))
 }
 
-/// Explains a violation in the live mode by two workers whose polls have read the same version of a
+/// Explains a violation in an episode by two workers whose polls have read the same version of a
 /// job's row, and which have then reported the same event. One worker has changed the row since. The
 /// other has not, for example because its `DELETE` came too late to match.
 fn shared_poll<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Option<Derivation> {
