@@ -1,6 +1,6 @@
 //! Tests the explorer on the toy database: state counts, mutants and determinism.
 //!
-//! The expected state and transition counts come from an independent, hand-written model of the
+//! The expected state and transition counts come from a separate model of the
 //! same workload in a general-purpose model checker. The interleaving counts are exact too.
 
 use std::ops::ControlFlow;

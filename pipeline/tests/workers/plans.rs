@@ -1,4 +1,4 @@
-//! Runs a handwritten plan, which no function of the catalog makes in this form. A scenario is a value, so the runner
+//! Runs a literal plan, which no function of the catalog makes in this form. A scenario is a value, so the runner
 //! needs no change for it.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Golden tests that render hand-written schedules. Run
+//! Golden tests that render literal schedules. Run
 //! `UPDATE_EXPECT=1 cargo test -p rowlock-reports` to update them, and review the diff.
 
 use expect_test::expect;

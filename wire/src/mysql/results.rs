@@ -158,7 +158,7 @@ impl ResultWriter<'_> {
         Ok(())
     }
 
-    /// Writes `ColumnDefinition41` packets. They are encoded by hand, because the serializer of
+    /// Writes `ColumnDefinition41` packets. This function encodes them itself, because the serializer of
     /// `mysql_common` 0.38 swaps two of their fields.
     fn definitions(&mut self, columns: &[ColumnDefinition], status: StatusFlags) {
         for column in columns {

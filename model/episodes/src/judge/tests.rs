@@ -1,4 +1,4 @@
-//! Tests the judge on handwritten histories, for each result that a row of the table can have.
+//! Tests the judge on literal histories, for each result that a row of the table can have.
 
 use FaultKind::{Crash, Delay, Drop, Kill, Outage, Shutdown};
 use rowlock_model::DbError;

@@ -1,4 +1,4 @@
-//! Tests the checked fixes. Each one is made by hand, in the text of its scenario, and checked again.
+//! Tests the checked fixes. Each test writes its fix into the text of the scenario, and checks that again.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -87,7 +87,7 @@ mod tests {
         );
     }
 
-    /// Checks the estimates against an example computed by hand.
+    /// Checks the estimates against an example whose expected values are literals.
     #[test]
     fn coverage_estimates() {
         let coverage = Coverage {

@@ -46,7 +46,7 @@ pub(super) fn classify(error: DbError, statement: &[TokenWithSpan]) -> DbError {
     classify_token(error)
 }
 
-/// Marks a syntax error at a token as a parser failure. A hand-written parser reports the end of
+/// Marks a syntax error at a token as a parser failure. Our own parser reports the end of
 /// the input only where the server's grammar requires more.
 pub(super) fn classify_token(error: DbError) -> DbError {
     if error.message.starts_with("syntax error at or near") {

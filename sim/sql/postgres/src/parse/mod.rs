@@ -1,7 +1,7 @@
 //! The parser, which turns SQL text into statements.
 //!
 //! The text is tokenized with byte offsets as spans ([`tokens`]) and split at semicolons. Session
-//! and transaction control statements ([`control`]) go to a hand-written parser, because a general
+//! and transaction control statements ([`control`]) go to our own parser, because a general
 //! SQL parser accepts some of them but loses their meaning. All others go to `sqlparser`.
 //! Row-locking clauses are rewritten first ([`locks`]), because `sqlparser` does not support all of
 //! them.
