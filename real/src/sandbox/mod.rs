@@ -4,6 +4,18 @@
 //! A few harmless statements need a privilege that would also allow an escape. Those are recognized
 //! by their text and *delegated* to a routine that checks its arguments and runs with the privilege.
 //! Text that is not recognized is sent as it is, so a mistake in the recognition grants nothing.
+//!
+//! | Server | What untrusted SQL cannot use |
+//! | --- | --- |
+//! | PostgreSQL | `COPY` with a file or a program, `pg_read_file`, `lo_import`, `lo_export`, `LOAD`, untrusted languages and extensions, subscriptions and `ALTER SYSTEM` |
+//! | MySQL, MariaDB | `LOAD_FILE`, `LOAD DATA`, `INTO OUTFILE`, `DATA DIRECTORY`, plugins, the settings of log files, and another account as a `DEFINER` |
+//! | SQLite | `ATTACH` of a file, `VACUUM INTO`, `load_extension`, `fts3_tokenizer`, and the pragmas that name a directory |
+//!
+//! The administrator of each server has a random password, and a temporary PgBouncer has no
+//! administrator. An input cannot choose the user or the database of a connection, except that the
+//! commands of a scan may create databases and use them while their requests are recorded. Where the
+//! kernel has Landlock, it also keeps the server from writing outside its own directory, and from
+//! using TCP on Linux 6.7 or later. The sandbox does not depend on that second line of defense.
 
 pub(crate) mod mysql;
 pub(crate) mod postgres;

@@ -1,6 +1,6 @@
 // Gives a temporary PostgreSQL server the time of day that Rowlock sets, and shows Rowlock the timers
 // of its processes. `build.rs` compiles this file, and `clock.rs` is the other side of the shared file.
-// See docs/internals/server-clock.md.
+// The opening comment of `clock.rs` explains the design.
 //
 // PostgreSQL reads the clock and sets its timer in a signal handler, so every function here must be
 // async-signal-safe. The library is not linked with a C library, and uses that of the server.

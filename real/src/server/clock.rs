@@ -2,6 +2,38 @@
 //!
 //! The server is started with the library `clock.c`, which maps a file into each of its processes.
 //! This module reads and writes that file, so its offsets must match the structures of the library.
+//! A server that ignores the library, for example because it is linked statically, is reported as one
+//! whose clock cannot be set.
+//!
+//! | Replaced function | Behavior |
+//! | --- | --- |
+//! | `gettimeofday`, `clock_gettime` | Return the time in the file, which is frozen or an offset from the real time. The monotonic clock stays real |
+//! | `setitimer` | Records when the process expects its next alarm. While the clock is frozen, no real timer is started |
+//! | `epoll_wait` | Records that the process is waiting, and until when. It also delivers the alarm when Rowlock asks for that |
+//!
+//! PostgreSQL implements its timeouts and its deadlock check with that one alarm, and `pg_sleep` with
+//! a wait, so Rowlock need not know how a timeout was set. After a jump of the clock, it delivers the
+//! alarms that are due one at a time, and waits for each process to react. Real time therefore does
+//! not decide which session of a deadlock is aborted.
+//!
+//! On a frozen clock, a statement takes no time unless it waits. A slow query never reaches its
+//! `statement_timeout`, and a loop that waits for `clock_timestamp()` to change never ends. PgBouncer
+//! and the server's schedule of checkpoints keep the real time.
+//!
+//! # Why not libfaketime
+//!
+//! libfaketime 0.9.10 stops changing the time while a thread is inside `epoll_wait`. A waiting backend
+//! handles `SIGALRM` exactly there, so it would compare its deadlines with the real time. That library
+//! also reads its file with `fopen`, which is not safe in a signal handler.
+//!
+//! # Why not MySQL and MariaDB
+//!
+//! With this library, `NOW()` follows the clock on both servers, but their timeouts do not. A worker
+//! that waits for the lock of a paused worker would get its error at the wrong time, or never. If
+//! `time` and `pthread_cond_timedwait` are replaced too, `SLEEP` and `GET_LOCK` follow the clock, and
+//! so do the lock wait and statement timeouts of MariaDB 11.8, but not those of MySQL 9.7. MariaDB
+//! would still need a way to wake one thread and to learn when it has reacted, a deadline for each
+//! session, and an imitation of `wait_timeout`.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -105,8 +105,11 @@ impl Scenario {
 
     /// Converts a PostgreSQL isolation spec ([`crate::spec`]) into a scenario with one case per
     /// level in `levels`. Each session becomes a process that runs its setup, steps and teardown,
-    /// and no interleaving may produce an error. See `docs/internals/isolation-suite.md` for how
-    /// permutations and teardowns are treated.
+    /// and no interleaving may produce an error.
+    ///
+    /// The order of a permutation is ignored, but its choice of steps is not: each distinct choice
+    /// is checked separately, under the name of its first permutation. The teardown of the file is
+    /// not run. The clock can advance once per run, so that one timeout can expire.
     ///
     /// # Errors
     /// Returns every problem in the file with its location, including names that cannot be used in
