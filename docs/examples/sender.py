@@ -8,8 +8,9 @@ import psycopg
 
 
 def send_mail(job_id):
-    # A real handler would send the mail first. The next line tells Rowlock that it is done.
-    Path(os.environ["ROWLOCK_EVENT_FILE"]).write_text(f"job {job_id} handled\n")
+    print(f"Sending mail {job_id}")  # This stands for the real work.
+    if events := os.environ.get("ROWLOCK_EVENT_FILE"):  # Only a check sets this variable.
+        Path(events).write_text(f"job {job_id} handled\n")
 
 
 db = psycopg.connect(os.environ["DATABASE_URL"])

@@ -1,5 +1,5 @@
 # Three transactions update one row, and a fourth session looks at their locks.
-# docs/tutorial/row-locks.md explains the output.
+# docs/row-locks.md explains the output.
 setup
 {
  CREATE TABLE account (id int PRIMARY KEY, amount int NOT NULL);

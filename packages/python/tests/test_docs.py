@@ -319,7 +319,16 @@ def check_block(block, sandbox):
     return block.text
 
 
-@pytest.mark.parametrize("document", [d for d in DOCUMENTS if "```" in (ROOT / d).read_text()])
+def documents_with_examples():
+    for document in DOCUMENTS:
+        text = (ROOT / document).read_text()
+        # The stub has a fixed port, so the documents that start it must not run at the same time.
+        marks = [pytest.mark.xdist_group("payment_stub")] if "payment_stub.py" in text else []
+        if "```" in text:
+            yield pytest.param(document, marks=marks)
+
+
+@pytest.mark.parametrize("document", list(documents_with_examples()))
 def test_examples(document, tmp_path, request):
     if document == "README.md":
         # Its replay and its benchmark need a server.
