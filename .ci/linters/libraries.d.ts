@@ -1,0 +1,2 @@
+// A source may import a library that has no types, or that is not installed.
+declare module "*";
