@@ -5,6 +5,9 @@
 //! commits its writes (see `Standing`). Otherwise this module chooses *substitutes* from the group,
 //! and their tests run again. The evidence comes from the race, so that no recorder has to follow
 //! transactions.
+//!
+//! The writes are compared only by their tables. A refused withdrawal that commits just
+//! `wallet.last_seen` therefore stands for a similar one that also commits `wallet.balance`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,10 @@
 //! be replaced. So the race starts from the rows of one test. For the request of the other test,
 //! the proxy translates the values on their way to and from the database, according to a [`Swap`].
 //! That request therefore still sees the values of its own test.
+//!
+//! Only UUIDs and random-looking parts of strings count as generated. Two tests are not paired if
+//! their rows differ in anything else, such as names from Faker, or IDs from a sequence that is not
+//! reset. An encrypted string looks random too, and is assumed to mean the same in both tests.
 
 mod locks;
 

@@ -4,7 +4,8 @@ During a race, the entries are kept in the database table of the module `cache`.
 
 A *local* cache is a ``SimpleCache`` or a ``NullCache``, which tests use in place of a cache server.
 It has no address that would show whether two requests use the same cache, so `Snapshot` gives it a
-name.
+name. Two tests that each create their own ``SimpleCache`` without Flask-Caching would not share a
+lock, so their requests are not raced against each other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Records the tests of this process, whichever program runs them."""
+"""Records the tests of this process, whichever program runs them.
+
+A test can notice the recording. Its requests take longer, its stack traces have more frames, and
+its process has more children and modules. Before Python 3.12, ``sys.getprofile()`` returns a
+function of the scan. The rows are read on the test's own connection, where a spy on the driver sees
+those queries. The scan may also call a mock of a built-in function or of the ORM's internals.
+"""
 
 from __future__ import annotations
 

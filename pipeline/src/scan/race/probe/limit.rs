@@ -7,6 +7,10 @@
 //! a state with a very large `n` shows whether there is a limit at all, and a bisection finds it.
 //! Real requests then have to confirm both the limit and the extrapolation. If the extrapolation
 //! turns out to be wrong, a small limit is reached by really sending that many requests.
+//!
+//! This finds no limit that is counted in a cache or a login session, that refills as time passes,
+//! or that is reached by using up existing rows, such as a pool of voucher codes. It also misses a
+//! limit that is tested with `==` instead of `>=`, unless the comparison is with zero.
 
 mod forward;
 mod script;
