@@ -1,4 +1,4 @@
-# An image with the `rowlock` command and its wheel, for x86-64 or ARM64. docs/how-to/macos.md shows
+# An image with the `rowlock` command and its wheel, for x86-64 or ARM64. docs/install.md shows
 # how to copy them into the image of your own project.
 
 FROM rust:1.95-bookworm AS build

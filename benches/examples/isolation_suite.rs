@@ -1,7 +1,7 @@
 //! Runs PostgreSQL's isolation test suite on the simulator. `DIRECTORY` must contain `specs` and
 //! `expected`.
 //!
-//! - `isolation_suite DIRECTORY` prints the table in `docs/internals/isolation-suite.md`, with each
+//! - `isolation_suite DIRECTORY` prints a table of the permutations that match, with each
 //!   spec at each default isolation level.
 //! - `isolation_suite DIRECTORY --speed` runs the suite once at READ COMMITTED, and prints the
 //!   permutations per second and the slowest specs.

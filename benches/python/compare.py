@@ -1,6 +1,6 @@
 """Times Rowlock and frontrun on a correct job queue with three workers.
 
-See docs/internals/speed.md.
+See benches/README.md.
 """
 
 import argparse

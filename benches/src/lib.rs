@@ -3,7 +3,7 @@
 use rowlock_embedded::{Control, DbError, Explorer, Granularity, PlanMode, Session, Worker};
 
 /// Restricts a search to atomic statements and default plans, which is what the other model
-/// checkers explore and what the figures in `docs/internals/speed.md` measure.
+/// checkers explore and what the comparison in `benches/README.md` measures.
 pub fn baseline(explorer: Explorer) -> Explorer {
     explorer
         .granularity(Granularity::Statement)

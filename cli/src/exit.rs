@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use rowlock_pipeline::run::Failure;
 
 /// The exit status of a command. The numeric codes are documented in `rowlock --help` and in
-/// `docs/how-to/ci.md`.
+/// `docs/reference/results.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
     /// Every expectation was met and every replay was confirmed.

@@ -26,8 +26,8 @@
 //!    The same format for a scan belongs in `scan/formats.rs`.
 //! 2. Add a value to `CheckFormat` in `cli/src/args.rs`. Select the function in
 //!    `cli/src/command/check/reporter`, and for a scan in `cli/src/command/scan.rs`.
-//! 3. Test the format in `cli/tests/formats.rs`, and describe it in `docs/reference/output.md`, or
-//!    in `docs/reference/ci.md` if a CI service reads it.
+//! 3. Test the format in `cli/tests/formats.rs`, and describe it in `docs/reference/formats.md`, or
+//!    in `docs/ci.md` if a CI service reads it.
 
 pub mod blame;
 mod brief;

@@ -1,6 +1,6 @@
 //! Decides which findings are accepted by a baseline, and which of the others fail a command.
 //!
-//! `run`, `check` and `scan` all ask one [`Policy`]. `docs/how-to/ci.md` states the rules for users.
+//! `run`, `check` and `scan` all ask one [`Policy`]. `docs/ci.md` states the rules for users.
 
 use std::collections::BTreeSet;
 use std::fmt;

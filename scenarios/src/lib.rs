@@ -1,7 +1,7 @@
 //! Parsers for scenario and schedule files, and the `Harness` abstraction that replays them on the
 //! simulator or a live server.
 //!
-//! The formats are described in `docs/reference/scenario.md` and `docs/reference/schedule.md`.
+//! The formats are described in `docs/reference/scenario.md` and `docs/reference/formats.md`.
 
 pub mod actor;
 pub mod binding;

@@ -1,4 +1,4 @@
-// Redeems a voucher. docs/tutorial/go.md finds the race in this program, which FIXED=1 removes.
+// Redeems a voucher. docs/programs.md finds the race in this program, which FIXED=1 removes.
 package main
 
 import (

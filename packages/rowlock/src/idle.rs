@@ -2,7 +2,7 @@
 //! outstanding and would sleep.
 //!
 //! A process asks for that by opening the named pipe in `ROWLOCK_IDLE_FILE`, which then becomes readable.
-//! Closing the pipe withdraws the request. `docs/reference/supervision.md` describes the protocol.
+//! Closing the pipe withdraws the request. `docs/reference/programs.md` describes the protocol.
 
 mod shutdown;
 

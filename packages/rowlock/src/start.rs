@@ -40,7 +40,7 @@ mod platform {
     pub(super) fn command_line(_: super::Main, _: String) -> Result<Vec<String>, String> {
         Err(
             "Rowlock can run a closure as a separate process only on Linux; run the tests in a Linux \
-             container, as Rowlock's guide docs/how-to/macos.md shows"
+             container, as Rowlock's guide docs/install.md shows"
                 .to_owned(),
         )
     }

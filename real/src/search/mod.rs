@@ -3,7 +3,7 @@
 //!
 //! [`Proxy::explore`] tries every order that can affect the result, and [`Proxy::try_fix`] does the
 //! same with a candidate fix applied. [`Proxy::confirm`] repeats a counterexample of the simulator
-//! on a real server. `docs/reference/real-server.md` describes them for users. This file connects
+//! on a real server. `docs/real-servers.md` describes them for users. This file connects
 //! the submodules, configures the runs, and rejects the cases that need the simulator.
 //!
 //! The search supports all SQL, but cannot interrupt a statement, and its scope says so. It

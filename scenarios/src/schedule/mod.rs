@@ -1,7 +1,7 @@
 //! Schedule files: a human-readable text format for one schedule and everything needed to replay
 //! it.
 //!
-//! The format is described in `docs/reference/schedule.md`. Every value round-trips exactly, so a
+//! The format is described in `docs/reference/formats.md`. Every value round-trips exactly, so a
 //! schedule can be stored, shared and replayed without the program that produced it.
 
 mod literal;

@@ -1,6 +1,6 @@
 //! Loads the script that creates the initial state, from SQL files and migrations directories.
 //!
-//! The supported layouts are described in `docs/how-to/schemas.md`.
+//! The supported layouts are described in `docs/schemas.md`.
 
 mod migrations;
 

@@ -157,7 +157,7 @@ pub(crate) fn confinement_needs(system: &str) -> &'static str {
          ROWLOCK_SUPERVISOR must not be `off`. An x86-64 container on Apple silicon has no ptrace, so \
          use an ARM64 image there"
     } else {
-        "Linux, so run the check in a Linux container, as Rowlock's guide docs/how-to/macos.md shows"
+        "Linux, so run the check in a Linux container, as Rowlock's guide docs/install.md shows"
     }
 }
 
