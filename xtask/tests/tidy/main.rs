@@ -106,18 +106,17 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_guide_is_in_the_index_and_the_book() {
+fn every_page_is_in_the_readme_and_the_book() {
     let mut problems = Vec::new();
-    for index in ["docs/README.md", "docs/SUMMARY.md"] {
-        let listed = links(&read(Path::new(index)));
+    for (index, directory) in [("README.md", ""), ("docs/SUMMARY.md", "docs")] {
+        let listed: Vec<PathBuf> = links(&read(Path::new(index)))
+            .iter()
+            .map(|link| Path::new(directory).join(link))
+            .collect();
         for file in with_extension("md") {
-            if let Ok(guide) = file.strip_prefix("docs")
-                && !["README.md", "SUMMARY.md"]
-                    .iter()
-                    .any(|name| guide == Path::new(name))
-                && !listed.iter().any(|link| guide == Path::new(link))
-            {
-                problems.push(format!("{index}: no link to {}", guide.display()));
+            let is_page = file.starts_with("docs") && !file.ends_with("SUMMARY.md");
+            if is_page && !listed.contains(&file) {
+                problems.push(format!("{index}: no link to {}", file.display()));
             }
         }
     }

@@ -134,6 +134,7 @@ const RETIRED: &[(&str, &str)] = &[
     ("claim form", "claim strategy"),
     ("fenced token", "fencing token"),
     ("for ever", "forever"),
+    ("live mode", "episodes"),
     ("modelled", "modeled"),
     ("Chance", "Selectivity or VolatileInputs"),
     ("Flavour", "Flavor"),
