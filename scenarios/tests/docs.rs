@@ -43,10 +43,10 @@ fn every_scenario_in_the_documentation_is_valid() {
 /// The examples must be in canonical form, so they are also checked to round-trip.
 #[test]
 fn every_schedule_in_the_documentation_is_valid() {
-    let examples = fences(include_str!("../../docs/reference/schedule.md"), "schedule");
+    let examples = fences(include_str!("../../docs/reference/formats.md"), "schedule");
     assert!(examples.len() >= 2);
     for (line, text) in examples {
-        let path = format!("docs/reference/schedule.md, block at line {line}");
+        let path = format!("docs/reference/formats.md, block at line {line}");
         match ScheduleFile::parse(Source::new(path.clone(), text.clone())) {
             Ok(file) => assert_eq!(file.to_string(), text, "{path}"),
             Err(error) => panic!("{error}"),
