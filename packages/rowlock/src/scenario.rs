@@ -101,7 +101,7 @@ impl Table {
     }
 }
 
-/// The parts of a scenario file. `docs/reference/scenario.md` describes their keys.
+/// The parts of a scenario file. `docs/reference/keys.md` describes their keys.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scenario {
     /// The top-level keys that have no field of their own.

@@ -19,7 +19,7 @@ pub(crate) fn refuse_programs(
         return None;
     }
     let error = rowlock_program::is_confined().err()?;
-    let help = "see \"What a program can change\" in the reference";
+    let help = "Rowlock's page docs/reference/programs.md says where programs cannot be confined";
     Some(Diagnostic {
         help: Some(help.to_owned()),
         ..Diagnostic::file(&*scenario.source.path, error.to_string())

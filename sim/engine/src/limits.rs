@@ -1,7 +1,11 @@
 //! Enforces the time and memory limits through [`interrupt`].
 //!
 //! This is the only place where the simulation reads a real clock. What it reads can only make a
-//! result `incomplete`. `docs/reference/limits.md` describes how memory is measured.
+//! result `incomplete`.
+//!
+//! The memory of a case is the growth of the resident memory since the case started, together with
+//! the estimated size of the tables of visited states. Outside Linux, the memory of cases that run in
+//! parallel cannot be told apart, so each is also charged for the others.
 //!
 //! A test of a time limit must get the same result on a slow machine. If `ROWLOCK_TEST_WORK_CLOCK`
 //! is set, a debug build therefore measures time limits on a clock that only work advances: a
