@@ -2,7 +2,22 @@
 //! its share of the budget. [`Next::after`] decides which stage follows.
 //!
 //! A check of programs ends within a budget of work, and reports the strongest claim that is true.
-//! `docs/reference/supervision.md` lists the shares of the stages. The loop uses these modules:
+//! No option selects a stage. The stages run in this order, each only if it applies:
+//!
+//! | Stage | Share of the budget |
+//! | --- | --- |
+//! | The search without a fault | Up to a quarter, and at most `FIRST_SEARCH_STEPS` if the table has core points |
+//! | The searches with each kind of fault, and with all kinds | Up to half with the first search, or a quarter if jobs are enqueued |
+//! | Each kind of fault at the core points | As much as it needs, even beyond a default budget |
+//! | The first generated runs | Two thirds of the rest, but between a tenth and a quarter of the budget |
+//! | Crashes at the recovery points | A quarter of the rest, and at least a tenth of the budget |
+//! | The sweep over the other points | As much of the rest as it needs, divided among the kinds of fault |
+//! | The rest of a search that the budget has cut short | The rest, or half of it if jobs are enqueued |
+//! | Searches with further delays | Up to a quarter |
+//! | Further generated runs | The rest |
+//!
+//! A violation ends the check, unless it needs a fault and the check has `--handled`. The sweep then
+//! still fills in the other rows of the table. The loop uses these modules:
 //!
 //! * `by_fault` divides the search by kind of fault.
 //! * `crate::episodes` runs the stages that consist of episodes.

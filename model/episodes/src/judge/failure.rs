@@ -2,6 +2,12 @@
 //!
 //! Rowlock does not know the schema of a queue, so it cannot recognize a failed state or a dead letter. Instead, it
 //! compares the commits after the failure with those of the same run in which the handler succeeds.
+//!
+//! The comparison ignores times, and updates that only replace one time with another, such as heartbeats. The job is
+//! lost if only the success commits anything, or if the success changes the job's rows while the failure neither
+//! changes them nor leaves a *record*. A record is an inserted row, or an update that a success does not make to a row
+//! that was inserted since the claim. A failure that changes the job's rows as a success does is treated as a success,
+//! unless it leaves a record that a success does not.
 
 use std::collections::{BTreeMap, BTreeSet};
 

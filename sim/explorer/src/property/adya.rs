@@ -1,5 +1,25 @@
 //! Builds the dependency graph of committed transactions and searches it for Adya's anomalies (G0,
 //! G1a, G1b, G1c, G-single, G2-item and G2).
+//!
+//! The definitions are those of Adya, Liskov and O'Neil, "Generalized Isolation Level Definitions"
+//! (ICDE 2000). A transaction depends on another if it overwrites that one's version of a row (*ww*),
+//! reads such a version (*wr*), or replaces a version that the other has read (*rw*). A cycle of
+//! dependencies shows that no serial order exists. The first anomaly in this table is reported:
+//!
+//! | Anomaly | Definition |
+//! | --- | --- |
+//! | G0 | A cycle of *ww* dependencies only |
+//! | G1a | A read of a version that was rolled back |
+//! | G1b | A read of a version that its own writer later replaced |
+//! | G1c | A cycle of *ww* and *wr* dependencies, with at least one *wr* |
+//! | G-single | A cycle with exactly one *rw* dependency |
+//! | G2-item | A cycle with *rw* dependencies on rows only |
+//! | G2 | A cycle with any *rw* dependencies, including those on predicates |
+//!
+//! A write creates a dependency on a predicate if it changes whether its row matches the condition of
+//! another transaction's statement, unless `SKIP LOCKED` or `LIMIT` made that statement skip the row.
+//! A row alone does not always decide that, as with a correlated subquery, so a cycle can be reported
+//! for a run that has a serial order.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,9 @@
 //! Implements the no-leak guarantee, which detects resources that are still held after their
 //! process has finished.
+//!
+//! A lost connection and a prepared transaction do not count. If a program fails with an open
+//! connection, its failure is judged instead, unless that failure is acceptable. Behind a pooler, the
+//! server connections outlive the processes, and are checked after all processes have finished.
 
 use rowlock_model::Guarantee;
 use rowlock_model::finding::{Finding, FindingKind};

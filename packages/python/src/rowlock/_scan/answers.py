@@ -30,6 +30,7 @@ MISSING_ROW = 404
 CRASHED = 500
 RETRIES = 503
 
+# The number of levels of lists, tuples and dictionaries in a return value that are compared.
 _DEPTH_MAX = 4
 
 
