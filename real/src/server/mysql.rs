@@ -87,6 +87,7 @@ impl Flavor {
 #[derive(Debug)]
 pub struct MySqlServer {
     process: SupervisedProcess,
+    flavor: Flavor,
     sandbox: Sandbox,
 }
 
@@ -198,8 +199,12 @@ impl MySqlServer {
             directory,
             sandbox,
         )?;
-        let server = MySqlServer { process, sandbox };
-        server.wait_until_ready(flavor)?;
+        let server = MySqlServer {
+            process,
+            flavor,
+            sandbox,
+        };
+        server.wait_until_ready("[ERROR]")?;
         if sandbox == Sandbox::On {
             let root = MySqlTarget::on_socket(server.socket(), "root");
             let secret = Secret::generate().map_err(ServerError::system("generate a password"))?;
@@ -208,12 +213,29 @@ impl MySqlServer {
         Ok(server)
     }
 
-    fn wait_until_ready(&self, flavor: Flavor) -> Result<(), ServerError> {
+    /// Kills the server with `SIGKILL`, starts it again with the same socket and data, and waits
+    /// until it has recovered. The commits of the last second are lost, unless the server was started
+    /// with `--innodb-flush-log-at-trx-commit` set to 1 or 2.
+    ///
+    /// # Errors
+    /// Fails if the server does not recover, and on every system but Linux.
+    pub fn kill_and_restart(&mut self) -> Result<(), ServerError> {
+        self.process.kill_and_restart(&self.pid_file())?;
+        // The server logs `[ERROR]` for damage that it then repairs, such as a table left open.
+        self.wait_until_ready("Aborting")
+    }
+
+    fn pid_file(&self) -> PathBuf {
+        self.directory().join("pid")
+    }
+
+    /// Waits until the server accepts connections. Fails if the log contains `fatal_marker`.
+    fn wait_until_ready(&self, fatal_marker: &str) -> Result<(), ServerError> {
         // The server listens shortly before it is ready, and writes its PID file once it is.
-        let pid_file = self.process.directory.path().join("pid");
+        let pid_file = self.pid_file();
         let is_ready = || pid_file.exists() && UnixStream::connect(self.socket()).is_ok();
         self.process
-            .wait_until(flavor.programs()[0], "[ERROR]", is_ready)
+            .wait_until(self.flavor.programs()[0], fatal_marker, is_ready)
     }
 
     /// Returns the path of the Unix socket on which the server listens.

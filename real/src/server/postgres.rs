@@ -212,7 +212,7 @@ impl PostgresServer {
             password: Secret::generate().map_err(ServerError::system("generate a password"))?,
             clock,
         };
-        server.wait_until_ready()?;
+        server.wait_until_ready("FATAL")?;
         if sandbox == Sandbox::On {
             server.enter_sandbox()?;
         }
@@ -243,11 +243,27 @@ impl PostgresServer {
         Ok(())
     }
 
+    /// Kills all processes of the server with `SIGKILL`, starts it again with the same socket and
+    /// data, and waits until it has recovered. Every commit survives even without `fsync`, because
+    /// the operating system keeps running.
+    ///
+    /// # Errors
+    /// Fails if the server does not recover, and on every system but Linux.
+    pub fn kill_and_restart(&mut self) -> Result<(), ServerError> {
+        self.process.kill_and_restart(&self.pid_file())?;
+        // The server logs `FATAL` for each client that connects during the recovery.
+        self.wait_until_ready("PANIC")
+    }
+
+    fn pid_file(&self) -> PathBuf {
+        self.directory().join("data/postmaster.pid")
+    }
+
     /// Waits until the server accepts connections, which the postmaster signals by writing `ready`
-    /// on the last line of its PID file.
-    fn wait_until_ready(&self) -> Result<(), ServerError> {
-        let pid_file = self.process.directory.path().join("data/postmaster.pid");
-        self.process.wait_until("postgres", "FATAL", || {
+    /// on the last line of its PID file. Fails if the log contains `fatal_marker`.
+    fn wait_until_ready(&self, fatal_marker: &str) -> Result<(), ServerError> {
+        let pid_file = self.pid_file();
+        self.process.wait_until("postgres", fatal_marker, || {
             let text = std::fs::read_to_string(&pid_file).unwrap_or_default();
             text.lines().last().is_some_and(|l| l.trim() == "ready")
         })

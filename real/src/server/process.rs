@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::ServerError;
@@ -69,6 +70,9 @@ const SYSTEM_PATH: &str = "/usr/bin:/bin:/usr/sbin:/sbin:/run/current-system/sw/
 pub(super) struct SupervisedProcess {
     /// The supervisor shell. Closing its standard input makes it stop the server.
     shell: Child,
+    /// The command that has started the shell, which is kept for a restart.
+    command: Command,
+    sandbox: Sandbox,
     pub(super) directory: TempDir,
 }
 
@@ -84,16 +88,57 @@ impl SupervisedProcess {
         directory: TempDir,
         sandbox: Sandbox,
     ) -> Result<SupervisedProcess, ServerError> {
-        let shell = supervisor(SERVER_SCRIPT, user, directory.path()).and_then(|mut command| {
-            command.arg(signal).arg(program).args(arguments);
-            command.envs(environment);
-            match sandbox {
-                Sandbox::On => spawn_confined(&mut command, directory.path()),
-                Sandbox::Off => command.spawn(),
-            }
-        });
-        let shell = shell.map_err(ServerError::system("start a server"))?;
-        Ok(SupervisedProcess { shell, directory })
+        let mut command = supervisor(SERVER_SCRIPT, user, directory.path())
+            .map_err(ServerError::system("start a server"))?;
+        command.arg(signal).arg(program).args(arguments);
+        command.envs(environment);
+        let shell = spawn_server(&mut command, directory.path(), sandbox)?;
+        Ok(SupervisedProcess {
+            shell,
+            command,
+            sandbox,
+            directory,
+        })
+    }
+
+    /// Kills all processes of the server with `SIGKILL`, and starts it again with the same arguments.
+    /// The old `pid_file` and log are removed, so that they cannot be taken for those of the new server.
+    pub(super) fn kill_and_restart(&mut self, pid_file: &Path) -> Result<(), ServerError> {
+        self.kill().map_err(ServerError::system("kill a server"))?;
+        for file in [pid_file, &self.directory.path().join(LOG)] {
+            std::fs::remove_file(file)
+                .map_err(ServerError::system("remove a file of a killed server"))?;
+        }
+        self.shell = spawn_server(&mut self.command, self.directory.path(), self.sandbox)?;
+        Ok(())
+    }
+
+    /// Kills the server and its children, and waits until they have exited. Killing the process
+    /// group would not suffice, because each child of PostgreSQL has a group of its own.
+    fn kill(&mut self) -> io::Result<()> {
+        let mut killed = Vec::new();
+        for server in children(Pid::from_child(&self.shell))? {
+            // A stopped server neither starts new children nor reacts to the death of the old ones.
+            kill_process(server, Signal::STOP)?;
+            killed.extend(children(server)?);
+            killed.push(server);
+        }
+        for pid in &killed {
+            // A child may have exited by itself.
+            let _ = kill_process(*pid, Signal::KILL);
+        }
+        self.stop();
+        // PostgreSQL does not start while a process is attached to the old shared memory.
+        while killed.iter().copied().any(has_memory) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    /// Makes the shell stop the server, and waits for both.
+    fn stop(&mut self) {
+        drop(self.shell.stdin.take());
+        let _ = self.shell.wait();
     }
 
     /// Waits until the server `is_ready`.
@@ -128,9 +173,36 @@ impl SupervisedProcess {
 
 impl Drop for SupervisedProcess {
     fn drop(&mut self) {
-        drop(self.shell.stdin.take());
-        let _ = self.shell.wait();
+        self.stop();
     }
+}
+
+/// Returns the children of the main thread of a process. This works only on Linux.
+fn children(parent: Pid) -> io::Result<Vec<Pid>> {
+    let parent = parent.as_raw_nonzero();
+    let list = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"))?;
+    let parse = |word: &str| Pid::from_raw(word.parse().ok()?);
+    Ok(list.split_whitespace().filter_map(parse).collect())
+}
+
+/// Returns whether a process still has its memory. Unlike a test with a signal, this is false for a
+/// process that has exited and that no parent waits for.
+fn has_memory(pid: Pid) -> bool {
+    let arguments = std::fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero()));
+    arguments.is_ok_and(|arguments| !arguments.is_empty())
+}
+
+/// Spawns the shell of a server that has its files in `directory`.
+fn spawn_server(
+    command: &mut Command,
+    directory: &Path,
+    sandbox: Sandbox,
+) -> Result<Child, ServerError> {
+    let shell = match sandbox {
+        Sandbox::On => spawn_confined(command, directory),
+        Sandbox::Off => command.spawn(),
+    };
+    shell.map_err(ServerError::system("start a server"))
 }
 
 /// Spawns a process that can write only inside `directory` and cannot use TCP, as far as the kernel
