@@ -137,6 +137,15 @@ pub trait Session: Send {
         sql: &str,
     ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
+    /// Permits the session to give up on its next request if the server has not answered within
+    /// `limit`. The request then fails with [`crate::ErrorClass::ConnectionLost`], and the session
+    /// is closed. A server that has vanished sends no error, so nothing else would end that wait.
+    ///
+    /// The default does nothing, which is right for a simulated server, because that always answers.
+    fn limit_next_request(&mut self, limit: Duration) {
+        let _ = limit;
+    }
+
     /// Removes and returns the oldest `NOTIFY` message that this session has received. If there is
     /// none, this waits for one if `waits` is true, and otherwise returns a result without rows.
     ///
@@ -192,6 +201,23 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// # Errors
     /// Fails if the server rejects the connection or is unreachable.
     fn connect(&self) -> impl Future<Output = Result<Self::Session, DbError>> + Send;
+
+    /// Opens a connection that may be held, or may wait for a lock, for a long time. A host that
+    /// lends its connections from a pool keeps this one from occupying a place in that pool.
+    ///
+    /// # Errors
+    /// Same as [`connect`](Self::connect).
+    fn connect_dedicated(&self) -> impl Future<Output = Result<Self::Session, DbError>> + Send {
+        self.connect()
+    }
+
+    /// Returns a name that is the same for all hosts of this operating system process that use the
+    /// same SQLite database, or `None` if there is no such name. Hosts with the same name share the
+    /// locks that are kept in memory. A simulated host has none, because all simulated processes
+    /// run in one real process.
+    fn database_identity(&self) -> Option<Arc<str>> {
+        None
+    }
 
     /// Returns the host's time in microseconds since 1970-01-01 00:00:00 UTC. This clock may differ
     /// from the server's, and it may jump.

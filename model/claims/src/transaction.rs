@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use rowlock_codec::command::{controls_transaction, is_rollback_to_savepoint, leading_tokens};
 use rowlock_model::{
@@ -188,6 +189,13 @@ impl<S: Session> Session for Transaction<'_, S> {
         Ok(batch)
     }
 
+    fn limit_next_request(&mut self, limit: Duration) {
+        // A limit for a statement that is not sent would apply to a later one.
+        if !self.has_failed {
+            self.session.limit_next_request(limit);
+        }
+    }
+
     /// Rolls back. The underlying session stays open.
     async fn close(self) -> Result<(), DbError> {
         self.rollback().await
@@ -197,12 +205,17 @@ impl<S: Session> Session for Transaction<'_, S> {
 impl<S: Session> Drop for Transaction<'_, S> {
     fn drop(&mut self) {
         if self.is_open {
-            // `drop` cannot await, but one poll is enough. A session queues a statement when its
-            // future is first polled, and runs it even if the future is then dropped.
-            let rollback = pin!(self.session.execute("ROLLBACK", &[]));
-            let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
+            queue_rollback(self.session);
         }
     }
+}
+
+/// Rolls back without waiting for the result, for a destructor, which cannot await.
+pub(crate) fn queue_rollback(session: &mut impl Session) {
+    // One poll is enough. A session queues a statement when its future is first polled, and runs it
+    // even if the future is then dropped.
+    let rollback = pin!(session.execute("ROLLBACK", &[]));
+    let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
 }
 
 #[cfg(test)]

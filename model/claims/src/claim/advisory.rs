@@ -9,36 +9,34 @@
 //! SQLite has no advisory locks, so keys are locked within the process ([`KeyTable`]). Two
 //! processes that share a database file do not exclude each other.
 //!
-//! Unlike with a lease, storing a job's outcome (its settlement) needs no token to prove ownership.
-//! It runs on the connection that holds the lock, and the lock is released afterward.
+//! Storing a job's outcome (its settlement) runs on the connection that holds the lock, and the lock
+//! is released afterward. The lock does not keep other code from replacing the row with a new one of
+//! the same id, so the settlement also requires the attempt number that the claim has written.
 //!
 //! The strategy emits these events ([`Host::emit`]): `claimed` (id, attempt, null, host clock in
 //! microseconds), followed by `settled` (id, settlement), or by `left` if the worker gave the job
 //! up without a confirmed settlement.
 
+mod delivery;
 mod rounds;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
+use rowlock_model::{Dialect, Host, QueryResult, Value};
 
 use super::Mutation;
 use super::error::{ClaimError, Phase};
 use super::keys::{KeyGuard, KeyTable};
 use super::pool::{Pool, Pooled};
-use super::settle::{Job, Settlement, send_settlement};
-use super::sql::{Params, Statement};
-use super::statements::{AdvisoryStatements, SqlOptions};
+use super::settle::{Job, Settlement};
+use super::sql::Params;
+use super::statements::{AdvisoryStatements, FifoGuard, SqlOptions};
 use super::table::{ClaimStrategy, Table};
 use super::token::Clock;
-use super::trace::{self, claim_span, settle_span, traced};
-use crate::retry::Begin;
+use super::trace::{self, claim_span, traced};
 use crate::sync::Lock;
 
-/// How long the background task may take to unlock the key of a job that was dropped without an
-/// outcome. After that, the job's connection is closed instead, which also releases the lock.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+pub use delivery::AdvisoryDelivery;
 
 /// Options for an advisory queue.
 #[derive(Clone, Debug, Default)]
@@ -55,8 +53,8 @@ pub struct AdvisoryOptions {
     /// On PostgreSQL the test briefly takes a shared lock, which can make another worker's attempt
     /// to lock that key fail. This option avoids that.
     pub without_probe: bool,
-    /// SQLite only: the in-memory set of the keys that this process has locked, which replaces
-    /// advisory locks. Give all queues on the same database file clones of one `KeyTable`.
+    /// SQLite only: a further in-memory set in which the queue locks its keys. The queues on one
+    /// database file exclude each other without it; see [`KeyTable`].
     pub keys: KeyTable,
     /// A deliberate bug to inject, for testing that the model checker finds it. This is always
     /// `None` unless the `mutations` feature is enabled.
@@ -113,25 +111,42 @@ impl<H: Host> Default for State<H> {
 /// releases the lock.
 struct HeldLock<H: Host> {
     session: Pooled<H>,
-    key: Arc<str>,
-    local: Option<KeyGuard>,
+    key: LockedKey,
+}
+
+/// What must be known to unlock a key.
+struct LockedKey {
+    name: Arc<str>,
+    /// SQLite only: the locks in the memory of the process.
+    local: Option<[KeyGuard; 2]>,
     /// Whether a handler was given the connection, and so may have taken locks of its own.
     was_lent: bool,
 }
 
 impl<H: Host> Shared<H> {
     fn params(&self) -> Params {
-        Params {
-            timestamp_type: self.table.timestamp_type_on(self.dialect),
-            now_micros: self.pool.host().now_micros(),
-            group: self.options.group.clone(),
-            dead_group: self
-                .table
-                .dead_letter_group_name()
-                .cloned()
-                .map(Value::Text),
-            ..Params::default()
-        }
+        Params::new(&self.table, self.dialect, self.pool.host().now_micros())
+    }
+
+    /// Returns the parameters of the statements that store `settlement` as the outcome of `job`.
+    fn settlement_params(&self, job: &Job, settlement: Settlement) -> Params {
+        let mut params = self.params();
+        params.id = Some(job.id().clone());
+        params.token = Some(job.token(0));
+        params.set_retry_delay(settlement);
+        params
+    }
+
+    fn jobs(&self, result: &QueryResult) -> Result<Vec<Job>, ClaimError> {
+        Job::from_result(result, &self.table, self.table.attempt.as_ref())
+    }
+
+    /// SQLite only: locks a key in the memory of the process.
+    fn try_lock_locally(&self, key: &Arc<str>) -> Option<[KeyGuard; 2]> {
+        Some([
+            self.pool.keys().try_lock(key)?,
+            self.options.keys.try_lock(key)?,
+        ])
     }
 
     /// Unlocks a key and returns the connection for reuse. If the server does not confirm that the
@@ -141,19 +156,19 @@ impl<H: Host> Shared<H> {
             None => true,
             Some(statement) => {
                 let params = Params {
-                    key: Some(Arc::clone(&held.key)),
+                    key: Some(Arc::clone(&held.key.name)),
                     ..Params::default()
                 };
-                let result = exec(self, &mut held.session, "unlock", statement, &params).await;
+                let result = held.session.exec("unlock", statement, &params).await;
                 result.is_ok_and(|result| is_true(&result))
             }
         };
-        if confirmed && !held.was_lent {
+        if confirmed && !held.key.was_lent {
             held.session.record_unlocked();
         }
-        let HeldLock { session, local, .. } = held;
+        let HeldLock { session, key } = held;
         // Release the key before the connection: the connection's next user may try to lock it.
-        drop(local);
+        drop(key.local);
         (confirmed || mutated!(self.options.mutation, Mutation::IgnoreUnlock)).then_some(session)
     }
 
@@ -219,8 +234,11 @@ impl<H: Host> Advisory<H> {
         table: Table,
         options: AdvisoryOptions,
     ) -> Result<Advisory<H>, ClaimError> {
+        let table = table.in_group(options.group.clone());
         let sql_options = SqlOptions {
             clock: options.clock,
+            // All rows of a FIFO queue have the same key, which is the guard of the queue.
+            fifo: FifoGuard::select(None, &table),
             mutation: options.mutation,
             ..SqlOptions::new(ClaimStrategy::Advisory)
         };
@@ -324,19 +342,18 @@ impl<H: Host> Advisory<H> {
             // already working on. Fetch that many extra rows.
             let in_flight = shared.state.with(|state| state.in_flight);
             let in_flight = in_flight.max(shared.options.keys.held_count());
+            let in_flight = in_flight.max(shared.pool.keys().held_count());
             params.limit = params.limit.saturating_add(in_flight as i64);
         }
-        let statement = &shared.statements.candidates;
-        shared.pool.host().name_step("choose");
-        let result = connection
-            .execute(&statement.text(&params), &statement.bind(&params))
+        let result = shared
+            .statements
+            .candidates
+            .run(connection, "choose", &params)
             .await;
         let result = match result {
             Ok(result) => result,
             Err(error) => {
-                if let Some(connection) = session.take()
-                    && error.class != ErrorClass::ConnectionLost
-                {
+                if let Some(connection) = session.take() {
                     connection.put_back();
                 }
                 // Nothing was written, so even a lost connection is not ambiguous.
@@ -358,14 +375,14 @@ impl<H: Host> Advisory<H> {
         let mut local = None;
         // From here on the session may hold the lock, so an early return closes the connection.
         match &shared.statements.lock {
-            None => match shared.options.keys.try_lock(key) {
+            None => match shared.try_lock_locally(key) {
                 Some(hold) => local = Some(hold),
                 None => return Ok(TakeOutcome::Skipped(Some(session))),
             },
             Some(statement) => {
                 let mut params = shared.params();
                 params.key = Some(Arc::clone(key));
-                let result = exec(shared, &mut session, "lock", statement, &params).await;
+                let result = session.exec("lock", statement, &params).await;
                 match result {
                     Ok(result) if is_true(&result) => {}
                     Ok(_) => return Ok(TakeOutcome::Skipped(Some(session))),
@@ -375,29 +392,35 @@ impl<H: Host> Advisory<H> {
         }
         let mut held = HeldLock {
             session,
-            key: Arc::clone(key),
-            local,
-            was_lent: false,
+            key: LockedKey {
+                name: Arc::clone(key),
+                local,
+                was_lent: false,
+            },
         };
         let mut params = shared.params();
         params.id = Some(id);
         let take = &shared.statements.take;
         let counted = match &take.increment {
             None => Ok(true),
-            Some(count) => exec(shared, &mut held.session, "take", count, &params)
+            Some(count) => held
+                .session
+                .exec("take", count, &params)
                 .await
                 .map(|result| result.affected > 0),
         };
         let row = match counted {
             Ok(false) => Ok(None),
-            Ok(true) => exec(shared, &mut held.session, "take", &take.read, &params)
+            Ok(true) => held
+                .session
+                .exec("take", &take.read, &params)
                 .await
                 .map(Some),
             Err(error) => Err(error),
         };
         let jobs = match row {
             Ok(None) => Vec::new(),
-            Ok(Some(result)) => Job::from_result(&result, &shared.table, None)?,
+            Ok(Some(result)) => shared.jobs(&result)?,
             Err(error) => {
                 let error = ClaimError::from_db_error(Phase::Claim, error);
                 if !matches!(error, ClaimError::Ambiguous { .. }) {
@@ -448,211 +471,10 @@ impl<H: Host> Advisory<H> {
     }
 }
 
-async fn exec<H: Host>(
-    shared: &Shared<H>,
-    session: &mut Pooled<H>,
-    step: &str,
-    statement: &Statement,
-    params: &Params,
-) -> Result<QueryResult, DbError> {
-    shared.pool.host().name_step(step);
-    session
-        .execute(&statement.text(params), &statement.bind(params))
-        .await
-}
-
 impl<H: Host> std::fmt::Debug for Advisory<H> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Advisory")
             .field("table", &self.shared.table.name)
-            .finish_non_exhaustive()
-    }
-}
-
-/// A claimed job and the advisory lock on its key. Finish it by *settling* it, which stores an
-/// outcome such as an acknowledgment or a retry. If it is dropped without that, the key is released
-/// in the background and the job is delivered again.
-pub struct AdvisoryDelivery<H: Host> {
-    shared: Arc<Shared<H>>,
-    job: Job,
-    number: u64,
-    /// The connection that holds the lock, while the handler has a transaction open on it.
-    transaction: Option<HeldLock<H>>,
-    /// Whether the job still needs an outcome. False once `settle` has begun to store one, even if
-    /// that then fails.
-    unsettled: bool,
-}
-
-impl<H: Host> AdvisoryDelivery<H> {
-    /// Returns the claimed row.
-    pub fn job(&self) -> &Job {
-        &self.job
-    }
-
-    /// Takes ownership of the connection that holds the lock. Returns `None` if the queue was
-    /// closed.
-    fn take_lock(&mut self) -> Option<HeldLock<H>> {
-        self.shared.state.with(|state| {
-            let number = self.number;
-            let index = state.held.iter().position(|(other, _)| *other == number)?;
-            Some(state.held.remove(index).1)
-        })
-    }
-
-    /// Begins a transaction on the connection that holds the lock, and returns that connection for
-    /// the handler's own writes. Settling the job with an [`ack`](Settlement::Ack) commits those
-    /// writes together with the acknowledgment. Any other outcome rolls them back first. The caller
-    /// must not end the transaction.
-    ///
-    /// # Errors
-    /// Returns [`ClaimError::Closed`] if the queue is closed. After a database error, the
-    /// connection is closed, which releases the lock, and the job will be delivered again.
-    pub async fn transaction(
-        &mut self,
-        isolation: Option<Isolation>,
-    ) -> Result<&mut H::Session, ClaimError> {
-        if self.transaction.is_none() {
-            let mut held = self.take_lock().ok_or(ClaimError::Closed)?;
-            self.shared.pool.host().name_step("begin");
-            let begin = Begin::new(self.shared.dialect, isolation);
-            let begun = begin.send(&mut *held.session).await;
-            begun.map_err(ClaimError::Database)?;
-            held.was_lent = true;
-            self.transaction = Some(held);
-        }
-        match &mut self.transaction {
-            Some(held) => Ok(&mut *held.session),
-            None => Err(ClaimError::Closed),
-        }
-    }
-
-    /// Stores the job's outcome, such as an acknowledgment or a retry, on the connection that holds
-    /// the lock. Then commits, and releases the lock.
-    ///
-    /// # Errors
-    /// * [`ClaimError::Closed`]: the queue is closed, or the delivery is already settled.
-    /// * [`ClaimError::RowGone`]: the row was deleted by a session that ignores the lock.
-    /// * [`ClaimError::Ambiguous`]: the outcome is unknown.
-    ///
-    /// After any of these errors the key is released, and the job is delivered again if its outcome
-    /// was not stored. After [`ClaimError::Declaration`], the job is still held.
-    pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        let span = settle_span(&self.job, settlement);
-        traced(span, self.settle_job(settlement)).await
-    }
-
-    async fn settle_job(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        if !self.unsettled {
-            return Err(ClaimError::Closed);
-        }
-        let shared = Arc::clone(&self.shared);
-        let statements = shared.statements.settle.statements(settlement)?;
-        let (mut held, in_transaction) = match (self.transaction.take(), self.take_lock()) {
-            (Some(held), _) => (held, true),
-            (None, Some(held)) => (held, false),
-            (None, None) => return Err(ClaimError::Closed),
-        };
-        self.unsettled = false;
-        shared.state.with(|state| state.in_flight -= 1);
-        let mut params = shared.params();
-        params.id = Some(self.job.id().clone());
-        params.set_retry_delay(settlement);
-        if mutated!(shared.options.mutation, Mutation::UnlockBeforeSettle) {
-            return self
-                .settle_unlocked(held, statements, &params, settlement)
-                .await;
-        }
-        let session = &mut *held.session;
-        let host = shared.pool.host();
-        let result = send_settlement(
-            host,
-            session,
-            statements,
-            &params,
-            settlement,
-            in_transaction,
-        )
-        .await;
-        let result = self.finish_settlement(result, settlement);
-        if !matches!(result, Err(ClaimError::Ambiguous { .. })) {
-            shared.release(held).await;
-        }
-        result
-    }
-
-    /// Implements the deliberate bug `UnlockBeforeSettle`: releases the lock first, and then stores
-    /// the job's outcome on a connection from the pool.
-    async fn settle_unlocked(
-        &mut self,
-        held: HeldLock<H>,
-        statements: &[Statement],
-        params: &Params,
-        settlement: Settlement,
-    ) -> Result<(), ClaimError> {
-        let shared = Arc::clone(&self.shared);
-        shared.release(held).await;
-        let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
-        let host = shared.pool.host();
-        let result =
-            send_settlement(host, &mut *session, statements, params, settlement, false).await;
-        session.put_back();
-        self.finish_settlement(result, settlement)
-    }
-
-    /// Interprets `result`, the number of rows affected by storing the job's outcome. It is a
-    /// success if one row was affected or there was nothing to write (`None`). Emits the event
-    /// `settled` for a success, and `left` otherwise.
-    fn finish_settlement(
-        &self,
-        result: Result<Option<u64>, ClaimError>,
-        settlement: Settlement,
-    ) -> Result<(), ClaimError> {
-        let emit = |name| {
-            let values = [self.job.id().clone(), settlement.name().into()];
-            trace::emit(self.shared.pool.host(), name, &values);
-        };
-        match result {
-            Ok(None | Some(1)) => {
-                emit("settled");
-                Ok(())
-            }
-            Ok(Some(rows)) => {
-                emit("left");
-                Err(ClaimError::unexpected_row_count(rows))
-            }
-            Err(error) => {
-                emit("left");
-                Err(error)
-            }
-        }
-    }
-}
-
-impl<H: Host> Drop for AdvisoryDelivery<H> {
-    fn drop(&mut self) {
-        if !self.unsettled {
-            return;
-        }
-        let host = self.shared.pool.host().clone();
-        trace::emit(&host, "left", &[self.job.id().clone(), "release".into()]);
-        self.shared.state.with(|state| state.in_flight -= 1);
-        // If a transaction is open, closing the connection rolls it back and releases the lock.
-        drop(self.transaction.take());
-        if let Some(held) = self.take_lock() {
-            let shared = Arc::clone(&self.shared);
-            let release = host.clone();
-            host.spawn(async move {
-                // On timeout the future is dropped, which closes the connection.
-                let _ = release.timeout(RELEASE_TIMEOUT, shared.release(held)).await;
-            });
-        }
-    }
-}
-
-impl<H: Host> std::fmt::Debug for AdvisoryDelivery<H> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AdvisoryDelivery")
-            .field("job", &self.job)
             .finish_non_exhaustive()
     }
 }

@@ -8,6 +8,10 @@ use rowlock_model::{DbError, Dialect, ErrorClass};
 use super::table::DeclarationError;
 use super::version::Version;
 
+/// The code of the error with which a host reports that its pool was closed. It is the standard's
+/// SQLSTATE for a connection that does not exist, with a class other than `ConnectionLost`.
+pub(crate) const POOL_CLOSED: (ErrorClass, &str) = (ErrorClass::Other, "08003");
+
 /// The operation that was in progress when the connection was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
@@ -24,7 +28,7 @@ pub enum Phase {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClaimError {
-    /// No connection could be opened. The operation had no effect.
+    /// No connection could be opened, or the pool was closed. The operation had no effect.
     #[error("could not connect: {0}")]
     Connect(DbError),
     /// The database returned an error, and the operation had no effect. With the row-lock strategy
@@ -113,15 +117,11 @@ impl ClaimError {
     /// Returns how the caller should proceed after this error.
     pub fn recovery(&self) -> Recovery {
         match self {
-            ClaimError::Connect(_) => Recovery::TryAgain,
-            ClaimError::Database(error) => match error.class {
-                ErrorClass::Serialization
-                | ErrorClass::Deadlock
-                | ErrorClass::Contention
-                | ErrorClass::Cancelled
-                | ErrorClass::ConnectionLost => Recovery::TryAgain,
-                _ => Recovery::GiveUp,
-            },
+            ClaimError::Connect(error) if (error.class, &*error.code) == POOL_CLOSED => {
+                Recovery::GiveUp
+            }
+            ClaimError::Database(error) if is_mistake(error) => Recovery::GiveUp,
+            ClaimError::Connect(_) | ClaimError::Database(_) => Recovery::TryAgain,
             ClaimError::LeaseLost | ClaimError::RowGone | ClaimError::RolledBack => {
                 Recovery::Redelivered
             }
@@ -170,4 +170,38 @@ impl ClaimError {
             _ => ClaimError::Database(error),
         }
     }
+
+    /// Wraps the error that has ended a transaction before its commit.
+    pub(super) fn from_lost_transaction(cause: DbError) -> ClaimError {
+        match cause.class {
+            ErrorClass::ConnectionLost => ClaimError::Database(cause),
+            _ => ClaimError::RolledBack,
+        }
+    }
+}
+
+/// Returns whether the server rejects a statement for what it says, such as an unknown column or a
+/// value that violates a constraint. Every other error comes from the state of the server or of the
+/// connection, such as a full disk or a switchover, and can pass.
+fn is_mistake(error: &DbError) -> bool {
+    error.is_invalid_sql() || error.is_about_rows() || error.class == ErrorClass::Unsupported
+}
+
+/// Returns whether a connection must be closed after `error`, because its next user could get the
+/// same error where a new connection would not. For example, the connection may lead to a former
+/// primary, or have a prepared statement that a migration has outdated.
+pub(crate) fn spoils_connection(dialect: Dialect, error: &DbError) -> bool {
+    // Every connection to SQLite leads to the same file, and prepares its statements again as needed.
+    if dialect == Dialect::Sqlite {
+        return error.class == ErrorClass::ConnectionLost;
+    }
+    let concerns_one_transaction = matches!(
+        error.class,
+        ErrorClass::Serialization
+            | ErrorClass::Deadlock
+            | ErrorClass::Contention
+            | ErrorClass::Cancelled
+            | ErrorClass::TransactionAborted
+    );
+    !concerns_one_transaction && !is_mistake(error)
 }

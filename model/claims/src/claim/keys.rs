@@ -1,15 +1,16 @@
 //! In-process key locks for databases that have no advisory locks (SQLite).
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::sync::Lock;
 
 /// The advisory keys that this process has locked for the jobs that it is working on. SQLite has no
 /// advisory locks, so this in-memory set replaces them.
 ///
-/// All queues of a process that use the same database file must share one `KeyTable`; clones refer
-/// to the same set. It does not exclude other processes: **use the lease strategy if several
+/// The queues of a process that use the same database file, or the same [`Pool`](super::Pool),
+/// share their keys without further setup. To make other queues exclude each other, give them clones
+/// of one `KeyTable`. It does not exclude other processes: **use the lease strategy if several
 /// processes share a file.**
 #[derive(Clone, Debug, Default)]
 pub struct KeyTable {
@@ -20,6 +21,15 @@ impl KeyTable {
     /// Creates an empty table.
     pub fn new() -> KeyTable {
         KeyTable::default()
+    }
+
+    /// Returns this process's table for the database with this
+    /// [identity](rowlock_model::Host::database_identity).
+    pub(super) fn of_database(identity: Arc<str>) -> KeyTable {
+        static TABLES: Mutex<BTreeMap<Arc<str>, KeyTable>> = Mutex::new(BTreeMap::new());
+        let mut tables = TABLES.lock().unwrap_or_else(PoisonError::into_inner);
+        tables.retain(|_, table| Arc::strong_count(&table.held_count) > 1);
+        tables.entry(identity).or_default().clone()
     }
 
     /// Locks a key, or returns `None` if it is already locked.

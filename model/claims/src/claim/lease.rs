@@ -4,7 +4,8 @@
 //! its lease expires. As long as host clocks differ by less than half a lease:
 //!
 //! * At most one worker has an unexpired lease on a row.
-//! * Only the lease holder can settle the row, for example acknowledge it ([`TokenRule`]).
+//! * Only the lease holder can settle the row, for example acknowledge it ([`TokenRule`]). A new row
+//!   with the id of an old one counts as another row.
 //! * A crash uses up one attempt, and the row is free again after the lease duration, rounded up to
 //!   a second, plus the clock skew.
 //!
@@ -18,30 +19,29 @@
 //! * `left` (id, operation), when the worker gave the job up without a confirmed settlement
 
 mod batch;
+mod delivery;
 mod rounds;
 
 use std::sync::Arc;
 
-use rowlock_model::{
-    DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Task, Value,
-};
+use rowlock_model::{DbError, Dialect, Host, Isolation, QueryResult, Session, Task, Value};
 
 use super::Mutation;
 use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
 use super::pool::{Pool, Pooled};
 use super::queue_key;
-use super::settle::{
-    Job, Settlement, commit, run_settlement, send_settlement, sort_in_claim_order,
-};
-use super::slot::{Settling, SlotKey, Slots};
-use super::sql::{IdListStatement, Params, Statement};
+use super::settle::{Job, begin, commit, sort_in_claim_order};
+use super::slot::Slots;
+use super::sql::{IdListStatement, Params};
 use super::statements::{FifoGuard, LeaseClaim, LeaseStatements, SqlOptions, fence_column};
 use super::table::{ClaimStrategy, Table};
 use super::token::{Clock, LeaseDuration, Token, TokenRule};
-use super::trace::{self, claim_span, settle_span, traced};
-use crate::retry::Begin;
+use super::trace::{self, claim_span, traced};
+use super::version::Version;
 use crate::sync::Lock;
+
+pub use delivery::LeaseDelivery;
 
 /// Options for a lease queue.
 #[derive(Clone, Debug, Default)]
@@ -89,50 +89,73 @@ pub(super) struct Shared<H: Host> {
     sql_options: SqlOptions,
     fence: Option<Arc<str>>,
     closed: Lock<bool>,
+    /// The version of the server, once it has been asked.
+    version: Lock<Option<Version>>,
 }
 
 impl<H: Host> Shared<H> {
     /// Returns the statement parameters that do not depend on a row.
     pub(super) fn params(&self, now_micros: i64) -> Params {
         Params {
-            timestamp_type: self.table.timestamp_type_on(self.dialect),
-            now_micros,
-            expiry_micros: self.options.lease.expiry(now_micros),
+            expiry_micros: self.expiry(now_micros),
             lease_micros: self.options.lease.as_micros(),
-            group: self.options.group.clone(),
-            dead_group: self
-                .table
-                .dead_letter_group_name()
-                .cloned()
-                .map(Value::Text),
-            queue_key: Some(queue_key(&self.table, self.options.group.as_ref())),
-            ..Params::default()
+            queue_key: self.sql_options.fifo.map(|_| queue_key(&self.table)),
+            ..Params::new(&self.table, self.dialect, now_micros)
         }
     }
 
-    /// Executes a statement. `step` is a label that identifies it in the model checker's reports,
-    /// and does not affect the execution.
-    pub(super) async fn exec(
+    /// Returns the expiry of a lease that is claimed or renewed at `now_micros`.
+    fn expiry(&self, now_micros: i64) -> i64 {
+        match self.options.token {
+            TokenRule::Fenced => self.options.lease.fenced_expiry(now_micros),
+            TokenRule::Expiry => self.options.lease.expiry(now_micros),
+        }
+    }
+
+    /// Returns the token that stands for `token` until the result of its renewal is known.
+    pub(super) fn while_renewing(&self, token: Token, now_micros: i64) -> Token {
+        match self.options.token {
+            TokenRule::Fenced => {
+                token.while_renewing(self.options.lease, self.options.clock, now_micros)
+            }
+            TokenRule::Expiry => token,
+        }
+    }
+
+    /// Returns the jobs in the result of a claim with `params`, each with the token of its lease.
+    fn leased_jobs(
         &self,
-        session: &mut Pooled<H>,
-        step: &str,
-        statement: &Statement,
+        result: &QueryResult,
         params: &Params,
-    ) -> Result<QueryResult, DbError> {
-        self.pool.host().name_step(step);
-        session
-            .execute(&statement.text(params), &statement.bind(params))
-            .await
-    }
-
-    /// Returns the token that identifies a new claim of a job: the lease expiry, and the value of
-    /// the row's fencing counter after the claim.
-    fn token(&self, job: &Job, expiry_micros: i64) -> Token {
-        Token {
-            expiry_micros,
-            // The claim returns the fence value from before its increment.
-            fence: job.fence.map(|before| before.saturating_add(1)),
+    ) -> Result<Vec<Leased>, ClaimError> {
+        let mut jobs = Job::from_result(result, &self.table, self.fence.as_ref())?;
+        if self.dialect == Dialect::Sqlite {
+            jobs = sort_in_claim_order(jobs, &self.table);
         }
+        let column = self.table.locked_until.as_ref();
+        let leased = |job: Job| {
+            let mut token = job.token(params.expiry_micros);
+            if let Some(value) = column.and_then(|column| job.get(column)) {
+                token = token.stored(stored_expiry(value)?);
+            }
+            Ok((job, token))
+        };
+        jobs.into_iter().map(leased).collect()
+    }
+}
+
+/// A claimed job, and the token of its lease.
+type Leased = (Job, Token);
+
+/// Returns the time in a value of the lease column, in microseconds.
+pub(super) fn stored_expiry(value: &Value) -> Result<i64, ClaimError> {
+    match value {
+        Value::Timestamp(micros) | Value::TimestampTz(micros) | Value::Int(micros) => Ok(*micros),
+        _ => Err(ClaimError::InvalidData(
+            "the column for the lease's expiry does not contain a time; check \
+             `Table::timestamp_type`"
+                .into(),
+        )),
     }
 }
 
@@ -148,10 +171,11 @@ impl<H: Host> Lease<H> {
         table: Table,
         options: LeaseOptions,
     ) -> Result<Lease<H>, ClaimError> {
+        let table = table.in_group(options.group.clone());
         let sql_options = SqlOptions {
             token: options.token,
             clock: options.clock,
-            fifo: options.fifo,
+            fifo: FifoGuard::select(options.fifo, &table),
             mutation: options.mutation,
             ..SqlOptions::new(ClaimStrategy::Lease)
         };
@@ -167,6 +191,7 @@ impl<H: Host> Lease<H> {
             sql_options,
             fence,
             closed: Lock::new(false),
+            version: Lock::default(),
         });
         let heartbeat = (!shared.options.without_heartbeat).then(|| {
             let host = shared.pool.host().clone();
@@ -234,12 +259,11 @@ impl<H: Host> Lease<H> {
     }
 
     /// Starts to track the leases that a claim with `params` has committed.
-    fn deliver(&self, jobs: Vec<Job>, params: &Params) -> Vec<LeaseDelivery<H>> {
+    fn deliver(&self, jobs: Vec<Leased>, params: &Params) -> Vec<LeaseDelivery<H>> {
         let shared = &self.shared;
         let host = shared.pool.host();
         let now = params.now_micros;
-        let deliver = |job: Job| {
-            let token = shared.token(&job, params.expiry_micros);
+        let deliver = |(job, token): Leased| {
             let slot = shared.slots.insert(job.id().clone(), token);
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let until = Value::Int(token.expiry_micros);
@@ -274,23 +298,16 @@ impl<H: Host> Lease<H> {
         &self,
         session: &mut Pooled<H>,
         params: &Params,
-    ) -> Result<Vec<Job>, ClaimError> {
+    ) -> Result<Vec<Leased>, ClaimError> {
         let shared = &self.shared;
         if let (true, LeaseClaim::Single(claim)) =
             (self.is_single_statement(), self.claim_statements(params))
         {
-            let result = shared.exec(session, "claim", claim, params).await;
+            let result = session.exec("claim", claim, params).await;
             let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
-            let jobs = Job::from_result(&result, &shared.table, shared.fence.as_ref())?;
-            return Ok(match shared.dialect {
-                Dialect::Sqlite => sort_in_claim_order(jobs, &shared.table),
-                _ => jobs,
-            });
+            return shared.leased_jobs(&result, params);
         }
-        shared.pool.host().name_step("begin");
-        let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
-        let begun = begin.send(&mut **session).await;
-        begun.map_err(ClaimError::Database)?;
+        begin(session, Some(Isolation::ReadCommitted)).await?;
         self.claim_and_commit(session, params).await
     }
 
@@ -299,31 +316,20 @@ impl<H: Host> Lease<H> {
         &self,
         session: &mut Pooled<H>,
         params: &Params,
-    ) -> Result<Vec<Job>, ClaimError> {
+    ) -> Result<Vec<Leased>, ClaimError> {
         let shared = &self.shared;
-        let jobs = match self.select_rows(session, params).await {
-            Ok(jobs) => jobs,
-            Err(error) => return Err(ClaimError::Database(error)),
-        };
-        let jobs = jobs.map_or_else(
-            || Ok(Vec::new()),
-            |result| Job::from_result(&result, &shared.table, shared.fence.as_ref()),
-        )?;
-        let jobs = match self.claim_statements(params) {
-            LeaseClaim::Single(_) => jobs,
-            LeaseClaim::Stamped { stamp, .. } => {
-                let stamped = if jobs.is_empty() {
-                    0
-                } else {
-                    self.write_lease(session, stamp, params, &jobs).await?
-                };
-                match stamped {
-                    0 => Vec::new(),
-                    _ => jobs,
-                }
+        let selected = self.select_rows(session, params).await;
+        let selected = selected.map_err(ClaimError::Database)?.unwrap_or_default();
+        let mut jobs = shared.leased_jobs(&selected, params)?;
+        if let LeaseClaim::Stamped { stamp, .. } = self.claim_statements(params)
+            && !jobs.is_empty()
+        {
+            if self.write_lease(session, stamp, params, &jobs).await? == 0 {
+                jobs.clear();
             }
-        };
-        match commit(shared.pool.host(), &mut **session).await {
+            self.read_expiry(session, &mut jobs).await?;
+        }
+        match commit(session).await {
             Ok(()) => {}
             Err(ClaimError::Ambiguous { error, .. }) => {
                 return Err(ClaimError::from_db_error(Phase::Claim, error));
@@ -334,7 +340,7 @@ impl<H: Host> Lease<H> {
         if let Some(release) = release.and_then(|guard| guard.release.as_ref()) {
             // The result is not checked, because it is 0 if this claim did not get the FIFO queue's
             // lock. After an error, close the connection, which also releases the lock.
-            let released = shared.exec(session, "unguard", release, params).await;
+            let released = session.exec("unguard", release, params).await;
             if released.is_err() {
                 session.close_when_dropped();
             }
@@ -350,11 +356,11 @@ impl<H: Host> Lease<H> {
         session: &mut Pooled<H>,
         stamp: &IdListStatement,
         params: &Params,
-        jobs: &[Job],
+        jobs: &[Leased],
     ) -> Result<u64, ClaimError> {
         self.shared.pool.host().name_step("stamp");
-        let args = stamp.bind(params, jobs.iter().map(|job| job.id().clone()));
-        let result = session.execute(&stamp.sql(jobs.len()), &args).await;
+        let args = stamp.bind(params, jobs.iter().map(|(job, _)| job.id().clone()));
+        let result = session.own().execute(&stamp.sql(jobs.len()), &args).await;
         let affected = result.map_err(ClaimError::Database)?.affected;
         let rows = jobs.len() as u64;
         if affected == 0 || affected == rows {
@@ -367,6 +373,31 @@ impl<H: Host> Lease<H> {
         Err(ClaimError::InvalidData(message.into()))
     }
 
+    /// Completes the tokens of `jobs` if the server has computed their expiry. One statement has
+    /// written all their leases, so they have the same expiry.
+    async fn read_expiry(
+        &self,
+        session: &mut Pooled<H>,
+        jobs: &mut [Leased],
+    ) -> Result<(), ClaimError> {
+        let (Some(read), Some((job, _))) =
+            (&self.shared.statements.renewal.read_expiry, jobs.first())
+        else {
+            return Ok(());
+        };
+        let params = Params {
+            id: Some(job.id().clone()),
+            ..Params::default()
+        };
+        let result = session.exec("read-lease", read, &params).await;
+        let result = result.map_err(ClaimError::Database)?;
+        let expiry_micros = stored_expiry(result.scalar().unwrap_or(&Value::Null))?;
+        for (_, token) in jobs {
+            *token = token.stored(expiry_micros);
+        }
+        Ok(())
+    }
+
     /// Runs the query that selects the rows to claim, in the open transaction. For a FIFO queue,
     /// first tries to take the guard, the lock that lets only one worker at a time claim from the
     /// queue. Returns `None` if another worker holds that lock.
@@ -377,21 +408,16 @@ impl<H: Host> Lease<H> {
     ) -> Result<Option<QueryResult>, DbError> {
         let shared = &self.shared;
         if let Some(guard) = &shared.statements.guard {
-            let result = shared
-                .exec(session, "guard", &guard.acquire, params)
-                .await?;
+            let result = session.exec("guard", &guard.acquire, params).await?;
             if !is_true(&result) {
                 return Ok(None);
             }
         }
-        let statement = match self.claim_statements(params) {
-            LeaseClaim::Single(claim) => claim,
-            LeaseClaim::Stamped { lock, .. } => lock,
+        let result = match self.claim_statements(params) {
+            LeaseClaim::Single(claim) => session.exec("claim", claim, params).await,
+            LeaseClaim::Stamped { lock, .. } => lock.run(session, "claim", params).await,
         };
-        shared
-            .exec(session, "claim", statement, params)
-            .await
-            .map(Some)
+        result.map(Some)
     }
 
     /// Stops claiming and lease renewal. Jobs that are already claimed can still be acknowledged or
@@ -416,289 +442,4 @@ impl<H: Host> std::fmt::Debug for Lease<H> {
             .field("table", &self.shared.table.name)
             .finish_non_exhaustive()
     }
-}
-
-/// A claimed job and its lease. Finish it by *settling* it, which stores an outcome such as an
-/// acknowledgment or a retry. If it is dropped without that, a background task releases the lease,
-/// so that the job can be claimed again.
-pub struct LeaseDelivery<H: Host> {
-    shared: Arc<Shared<H>>,
-    job: Job,
-    slot: SlotKey,
-    /// Whether the job still needs an outcome. False once one was stored, or may have been stored
-    /// before the connection was lost, and after `forget`.
-    unsettled: bool,
-}
-
-impl<H: Host> LeaseDelivery<H> {
-    /// Returns the claimed row.
-    pub fn job(&self) -> &Job {
-        &self.job
-    }
-
-    /// Returns whether the lease is known to be lost, typically because a renewal in the background
-    /// found that another worker has taken the job over. A handler can use this to stop early.
-    pub fn is_lost(&self) -> bool {
-        self.unsettled && self.shared.slots.is_lost(self.slot)
-    }
-
-    /// Marks the job as done. See [`settle`](Self::settle).
-    ///
-    /// # Errors
-    /// Same as [`settle`](Self::settle).
-    pub async fn ack(&mut self) -> Result<(), ClaimError> {
-        self.settle(Settlement::Ack).await
-    }
-
-    /// Releases the job for immediate redelivery. See [`settle`](Self::settle).
-    ///
-    /// # Errors
-    /// Same as [`settle`](Self::settle).
-    pub async fn retry(&mut self) -> Result<(), ClaimError> {
-        self.settle(Settlement::Retry).await
-    }
-
-    /// Stores the job's outcome, such as an acknowledgment or a retry, and ends the lease. This
-    /// uses a connection from the pool. If the lease is being renewed, it waits for the renewal
-    /// first.
-    ///
-    /// If the connection is lost and the queue uses fencing tokens, the statement is sent once
-    /// more. The second attempt takes effect only if the first did not.
-    ///
-    /// # Errors
-    /// * [`ClaimError::LeaseLost`]: this delivery no longer holds the row.
-    /// * [`ClaimError::Ambiguous`]: it is unknown whether the outcome was stored. The lease is no
-    ///   longer renewed, and this delivery cannot be settled again.
-    ///
-    /// After any other error the delivery is still held: settle it again or drop it.
-    pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        let span = settle_span(&self.job, settlement);
-        traced(span, self.settle_job(settlement)).await
-    }
-
-    async fn settle_job(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        if !self.unsettled {
-            return Err(ClaimError::LeaseLost);
-        }
-        let shared = Arc::clone(&self.shared);
-        let lost = |_| ClaimError::LeaseLost;
-        let settling = shared.slots.begin_settle(self.slot).await.map_err(lost)?;
-        let first = self.send_pooled(&settling, settlement).await;
-        let result = match (first, shared.options.token) {
-            (Err(ClaimError::Ambiguous { phase, error }), TokenRule::Fenced) => {
-                match self.send_pooled(&settling, settlement).await {
-                    Ok(affected @ 1..) => Ok(affected),
-                    // No row matched, possibly because the first attempt took effect.
-                    Ok(0) | Err(_) => Err(ClaimError::Ambiguous { phase, error }),
-                }
-            }
-            (first, _) => first,
-        };
-        self.finish_settlement(settling, settlement, result)
-    }
-
-    /// Stores the job's outcome, such as an acknowledgment, in the transaction that the caller has
-    /// open on `session`. The handler's writes in that transaction are then committed only if the
-    /// lease was still held. The caller must roll back on any error.
-    ///
-    /// This does not wait for a lease renewal that is in progress, because the renewal may be
-    /// blocked by this transaction. The job counts as settled, and its lease is no longer renewed,
-    /// even before the commit. If the transaction is rolled back, the row becomes claimable when
-    /// its lease expires.
-    ///
-    /// # Errors
-    /// Same as [`settle`](Self::settle).
-    pub async fn settle_in<S: Session>(
-        &mut self,
-        session: &mut S,
-        settlement: Settlement,
-    ) -> Result<(), ClaimError> {
-        if !self.unsettled {
-            return Err(ClaimError::LeaseLost);
-        }
-        let shared = Arc::clone(&self.shared);
-        let lost = |_| ClaimError::LeaseLost;
-        let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
-        let span = settle_span(&self.job, settlement);
-        let result = traced(span, self.send(session, &settling, settlement)).await;
-        self.finish_settlement(settling, settlement, result)
-    }
-
-    /// Verifies that the lease is still held, and locks the row so that no other worker can claim
-    /// it until the transaction that the caller has open on `session` ends.
-    ///
-    /// Use this to finish a job with your own SQL that does not check who holds the lease: call
-    /// this method, run your SQL, commit, and then call [`forget`](Self::forget).
-    ///
-    /// # Errors
-    /// Returns [`ClaimError::LeaseLost`] if the lease is not held, or the database error.
-    pub async fn verify_in<S: Session>(&mut self, session: &mut S) -> Result<(), ClaimError> {
-        if !self.unsettled {
-            return Err(ClaimError::LeaseLost);
-        }
-        let shared = Arc::clone(&self.shared);
-        let lost = |_| ClaimError::LeaseLost;
-        let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
-        let params = self.params(&settling, Settlement::Ack);
-        let statement = &shared.statements.verify;
-        shared.pool.host().name_step("prove");
-        match session
-            .execute(&statement.text(&params), &statement.bind(&params))
-            .await
-        {
-            Ok(result) if result.rows.is_empty() => {
-                settling.lost();
-                Err(ClaimError::LeaseLost)
-            }
-            Ok(_) => Ok(()),
-            Err(error) => Err(ClaimError::from_db_error(Phase::Settle, error)),
-        }
-    }
-
-    /// Writes the job's outcome on a pooled connection. Returns the number of affected rows, which
-    /// is 0 if the lease was lost.
-    async fn send_pooled(
-        &self,
-        settling: &Settling<'_>,
-        settlement: Settlement,
-    ) -> Result<u64, ClaimError> {
-        let shared = &self.shared;
-        let statements = shared.statements.settle.statements(settlement)?;
-        let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
-        let params = self.params(settling, settlement);
-        let host = shared.pool.host();
-        let result =
-            send_settlement(host, &mut *session, statements, &params, settlement, false).await;
-        if !matches!(&result, Err(error) if error.is_connection_lost()) {
-            session.put_back();
-        }
-        Ok(result?.unwrap_or(1))
-    }
-
-    /// Writes the job's outcome in the caller's transaction. Returns the number of affected rows,
-    /// which is 0 if the lease was lost.
-    async fn send<S: Session>(
-        &self,
-        session: &mut S,
-        settling: &Settling<'_>,
-        settlement: Settlement,
-    ) -> Result<u64, ClaimError> {
-        let shared = &self.shared;
-        let statements = shared.statements.settle.statements(settlement)?;
-        let params = self.params(settling, settlement);
-        let host = shared.pool.host();
-        match run_settlement(host, session, statements, &params, settlement).await {
-            Ok(rows) => Ok(rows.unwrap_or(1)),
-            Err(error) => Err(ClaimError::from_db_error(Phase::Settle, error)),
-        }
-    }
-
-    /// Returns the parameters of the statement that stores the job's outcome.
-    fn params(&self, settling: &Settling<'_>, settlement: Settlement) -> Params {
-        let shared = &self.shared;
-        let mut params = shared.params(shared.pool.host().now_micros());
-        params.id = Some(settling.id.clone());
-        params.token = Some(settling.token);
-        params.set_retry_delay(settlement);
-        params
-    }
-
-    /// Interprets `result`, the number of rows affected by storing the job's outcome, and emits the
-    /// matching event. Zero rows mean that the lease was lost. After a success or an unknown
-    /// outcome, the lease is no longer tracked or renewed. After any other error, the job stays
-    /// held.
-    fn finish_settlement(
-        &mut self,
-        settling: Settling<'_>,
-        settlement: Settlement,
-        result: Result<u64, ClaimError>,
-    ) -> Result<(), ClaimError> {
-        let emit = |name| {
-            let kind = Value::from(settlement.name());
-            let values = [self.job.id().clone(), kind];
-            trace::emit(self.shared.pool.host(), name, &values);
-        };
-        match result {
-            Ok(0) => {
-                emit("lost");
-                settling.lost();
-                return Err(ClaimError::LeaseLost);
-            }
-            Ok(_) => emit("settled"),
-            Err(ClaimError::Ambiguous { .. }) => emit("left"),
-            Err(error) => return Err(error),
-        }
-        settling.done();
-        self.unsettled = false;
-        match result {
-            Ok(rows @ 2..) => Err(ClaimError::unexpected_row_count(rows)),
-            Ok(_) => Ok(()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Stops renewing the job's lease without releasing it, so the row stays leased until the lease
-    /// expires. Has no effect if the job's outcome has already been stored.
-    pub fn forget(mut self) {
-        // The entry in `slots` that tracked a settled job was freed, and may already belong to
-        // another job.
-        if !self.unsettled {
-            return;
-        }
-        self.unsettled = false;
-        let values = [self.job.id().clone(), Value::from("forget")];
-        trace::emit(self.shared.pool.host(), "left", &values);
-        self.shared.slots.free(self.slot);
-    }
-}
-
-impl<H: Host> Drop for LeaseDelivery<H> {
-    fn drop(&mut self) {
-        if !self.unsettled {
-            return;
-        }
-        if self.shared.slots.is_lost(self.slot) {
-            return self.shared.slots.free(self.slot);
-        }
-        let shared = Arc::clone(&self.shared);
-        let slot = self.slot;
-        let host = shared.pool.host().clone();
-        trace::emit(
-            &host,
-            "left",
-            &[self.job.id().clone(), Value::from("release")],
-        );
-        host.spawn(release(shared, slot));
-    }
-}
-
-impl<H: Host> std::fmt::Debug for LeaseDelivery<H> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LeaseDelivery")
-            .field("job", &self.job)
-            .finish_non_exhaustive()
-    }
-}
-
-/// Releases the lease of a claimed job that was dropped without an outcome, so that the job can be
-/// claimed again at once. If this fails, the row becomes claimable when its lease expires.
-async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
-    let Ok(settling) = shared.slots.begin_settle(slot).await else {
-        return shared.slots.free(slot);
-    };
-    if let Ok(mut session) = shared.pool.acquire().await
-        && let Ok([statement, ..]) = shared.statements.settle.statements(Settlement::Retry)
-    {
-        let mut params = shared.params(shared.pool.host().now_micros());
-        params.id = Some(settling.id.clone());
-        params.token = Some(settling.token);
-        shared.pool.host().name_step("release");
-        let result = session
-            .execute(&statement.text(&params), &statement.bind(&params))
-            .await;
-        if !matches!(result, Err(error) if error.class == ErrorClass::ConnectionLost) {
-            session.put_back();
-        }
-    }
-    settling.done();
 }

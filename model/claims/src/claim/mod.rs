@@ -17,7 +17,8 @@
 //!
 //! A [`Table`] describes the columns, and each strategy generates its SQL from that description
 //! once. The code is generic over `Host` and `Session` and does not depend on an
-//! async runtime. [`run_worker`] processes a queue until a [`Shutdown`] is requested.
+//! async runtime. [`run_worker`] processes a queue until a [`Shutdown`] is requested, with a
+//! [`TransactionalHandler`] or a plain [`Handler`].
 //!
 //! Delivery is *at least once*: no row is lost and each row is settled once, but a handler may run
 //! more than once for the same row, repeating any side effects outside the database.
@@ -27,12 +28,15 @@
 
 mod advisory;
 mod error;
+mod handler;
 mod heartbeat;
+mod job_transaction;
 mod keys;
 mod lease;
 #[cfg(any(test, feature = "mutations"))]
 mod mutation;
 mod pass;
+mod policy;
 mod pool;
 mod row_lock;
 mod settle;
@@ -48,10 +52,17 @@ mod worker;
 
 pub use advisory::{Advisory, AdvisoryDelivery, AdvisoryOptions};
 pub use error::{ClaimError, Phase, Recovery};
+#[cfg(feature = "_sqlx")]
+pub(crate) use error::{POOL_CLOSED, spoils_connection};
+pub use handler::{AnyHandler, Handler, TransactionalHandler};
+pub use job_transaction::JobTransaction;
+#[cfg(feature = "_sqlx")]
+pub(crate) use job_transaction::SET_MARK;
 pub use keys::{KeyGuard, KeyTable};
 pub use lease::{Lease, LeaseDelivery, LeaseOptions};
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
+pub use policy::{JobError, JobPolicy};
 #[cfg(feature = "_sqlx")]
 pub(crate) use pool::HostPool;
 pub use pool::{Pool, Pooled};
@@ -63,8 +74,8 @@ pub use table::{ClaimStrategy, DeclarationError, Table, TimestampType};
 pub use token::{Clock, LeaseDuration, Token, TokenRule};
 pub use version::{Version, check_server};
 pub use worker::{
-    Handler, JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats, advisory_round,
-    lease_round, row_lock_round, run_worker,
+    JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats, advisory_round, lease_round,
+    row_lock_round, run_worker,
 };
 
 #[cfg(not(any(test, feature = "mutations")))]
@@ -76,10 +87,14 @@ use rowlock_model::Value;
 /// Returns the key that the workers of a FIFO queue lock to exclude each other, as
 /// `schema.table:group`. It uses the names from this service's `Table`, so services that spell the
 /// table differently get different keys.
-fn queue_key(table: &Table, group: Option<&Value>) -> Arc<str> {
+fn queue_key(table: &Table) -> Arc<str> {
     let schema = table.schema.as_deref().unwrap_or_default();
     let dot = if schema.is_empty() { "" } else { "." };
-    let group = group.map(Value::to_string).unwrap_or_default();
+    let group = table
+        .group_value
+        .as_ref()
+        .map(Value::to_string)
+        .unwrap_or_default();
     format!("{schema}{dot}{}:{group}", table.name).into()
 }
 

@@ -64,11 +64,23 @@ pub enum Mutation {
     NoBeginAfterFailedCommit,
     /// A worker always resumes after its last id, so it never sees a lower id again.
     NeverRestart,
+    /// Row-lock and advisory strategies: assumes that the transaction is still open after one of the
+    /// handler's statements has failed. After a deadlock on MySQL or MariaDB, the acknowledgment then
+    /// commits without the handler's writes.
+    CommitAfterRollback,
+    /// Lease strategy: identifies a claim by the row's id and its counter alone. A late worker then
+    /// settles a new job that has the id of an old one.
+    TokenWithoutExpiry,
+    /// Lease strategy: a renewal waits for a locked row, and so delays the renewal of other leases.
+    RenewalWaits,
+    /// Lease strategy on MariaDB: stores an outcome in the handler's transaction under snapshot
+    /// isolation, which fails if the lease has been renewed since the snapshot.
+    SettleInSnapshot,
 }
 
 impl Mutation {
     /// All deliberate bugs, each with the name by which a test's scenario file (TOML) selects it.
-    pub const NAMED: [(&'static str, Mutation); 19] = [
+    pub const NAMED: [(&'static str, Mutation); 23] = [
         ("settle-without-token", Mutation::SettleWithoutToken),
         ("extend-without-token", Mutation::ExtendWithoutToken),
         ("claim-without-lease", Mutation::ClaimWithoutLease),
@@ -94,6 +106,10 @@ impl Mutation {
             Mutation::NoBeginAfterFailedCommit,
         ),
         ("never-restart", Mutation::NeverRestart),
+        ("commit-after-rollback", Mutation::CommitAfterRollback),
+        ("token-without-expiry", Mutation::TokenWithoutExpiry),
+        ("renewal-waits", Mutation::RenewalWaits),
+        ("settle-in-snapshot", Mutation::SettleInSnapshot),
     ];
 
     /// Returns the name by which a test's scenario file (TOML) selects this deliberate bug.

@@ -2,9 +2,14 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::time::Duration;
 
-use rowlock_model::{DbError, Host};
+use rowlock_model::{BatchResult, DbError, Dialect, Host, QueryResult, Session, Value};
 
+use super::error::spoils_connection;
+use super::keys::KeyTable;
+use super::sql::{Params, Statement};
+use crate::REPLY_LIMIT;
 use crate::sync::{Lock, Permit, Semaphore};
 
 /// A bounded pool of reusable connections. Waiters are served in FIFO order.
@@ -28,6 +33,9 @@ impl<H: Host> Clone for Pool<H> {
 struct Inner<H: Host> {
     host: H,
     permits: Semaphore,
+    /// The permits for the transactions of handlers, which must leave a connection for the heartbeat.
+    handler_permits: Semaphore,
+    keys: KeyTable,
     idle: Lock<Vec<H::Session>>,
     host_pool: Option<HostPool<H>>,
 }
@@ -60,8 +68,13 @@ impl<H: Host> Pool<H> {
     pub(crate) fn with_host_pool(host: H, max: usize, host_pool: Option<HostPool<H>>) -> Pool<H> {
         Pool {
             inner: Arc::new(Inner {
+                keys: host
+                    .database_identity()
+                    .map(KeyTable::of_database)
+                    .unwrap_or_default(),
                 host,
                 permits: Semaphore::new(max.max(1)),
+                handler_permits: Semaphore::new(max.max(2) - 1),
                 idle: Lock::default(),
                 host_pool,
             }),
@@ -96,6 +109,21 @@ impl<H: Host> Pool<H> {
         self.open(permit).await
     }
 
+    /// Like [`acquire`](Self::acquire), for a handler, which may keep the connection for long. Unless
+    /// the pool has only one connection, handlers never get all of them.
+    pub(super) async fn acquire_for_handler(&self) -> Result<Pooled<H>, DbError> {
+        let permit = self.inner.handler_permits.acquire().await;
+        let mut pooled = self.acquire().await?;
+        permit.keep();
+        pooled.is_for_handler = true;
+        Ok(pooled)
+    }
+
+    /// Returns the advisory keys that are locked in memory on this pool's database.
+    pub(super) fn keys(&self) -> &KeyTable {
+        &self.inner.keys
+    }
+
     /// Returns a connection, or `None` if that would require waiting for one to be released.
     ///
     /// # Errors
@@ -127,6 +155,8 @@ impl<H: Host> Pool<H> {
             session: Some(session),
             pool: Arc::clone(&self.inner),
             tainted: false,
+            is_for_handler: false,
+            reply_limit: REPLY_LIMIT,
         })
     }
 }
@@ -139,12 +169,38 @@ pub struct Pooled<H: Host> {
     pool: Arc<Inner<H>>,
     /// Whether the connection must not be reused.
     tainted: bool,
+    is_for_handler: bool,
+    /// How long the library's own statements wait for a reply.
+    pub(super) reply_limit: Duration,
 }
 
 impl<H: Host> Pooled<H> {
     /// Returns the host that opened the connection.
     pub fn host(&self) -> &H {
         &self.pool.host
+    }
+
+    /// Returns the session on which the library sends its own statements.
+    pub(super) fn own(&mut self) -> OwnSession<'_, H> {
+        OwnSession(self)
+    }
+
+    /// Executes one of the library's statements. `step` is a label that identifies it in the model
+    /// checker's reports, and does not affect the execution.
+    pub(super) async fn exec(
+        &mut self,
+        step: &str,
+        statement: &Statement,
+        params: &Params,
+    ) -> Result<QueryResult, DbError> {
+        self.host().name_step(step);
+        statement.run(&mut self.own(), params).await
+    }
+
+    /// Like [`exec`](Self::exec), for a statement without arguments, such as `ROLLBACK`.
+    pub(super) async fn control(&mut self, step: &str, sql: &str) -> Result<QueryResult, DbError> {
+        self.host().name_step(step);
+        self.own().execute(sql, &[]).await
     }
 
     /// Marks the connection to be closed instead of reused, even if it is put back.
@@ -162,7 +218,7 @@ impl<H: Host> Pooled<H> {
     }
 
     /// Returns the connection to the pool. It must have no open transaction, locks or statements in
-    /// flight.
+    /// flight. It is closed instead if one of the library's statements has shown it to be unusable.
     pub fn put_back(mut self) {
         if let Some(session) = self.session.take()
             && !self.tainted
@@ -180,6 +236,52 @@ impl<H: Host> Drop for Pooled<H> {
         // Close before releasing the permit, so that no more than `max` connections are ever open.
         self.session = None;
         self.pool.permits.restore();
+        if self.is_for_handler {
+            self.pool.handler_permits.restore();
+        }
+    }
+}
+
+/// A pooled connection while the library sends its own statements on it. Every wait for a reply is
+/// limited, and an error that [spoils the connection](spoils_connection) keeps it from being reused.
+pub(super) struct OwnSession<'a, H: Host>(&'a mut Pooled<H>);
+
+impl<H: Host> OwnSession<'_, H> {
+    fn limited(&mut self) -> &mut H::Session {
+        let limit = self.0.reply_limit;
+        self.0.limit_next_request(limit);
+        self.0
+    }
+
+    fn record(&mut self, error: Option<&DbError>) {
+        let dialect = self.dialect();
+        self.0.tainted |= error.is_some_and(|error| spoils_connection(dialect, error));
+    }
+}
+
+impl<H: Host> Session for OwnSession<'_, H> {
+    fn dialect(&self) -> Dialect {
+        self.0.dialect()
+    }
+
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let result = self.limited().execute(sql, args).await;
+        self.record(result.as_ref().err());
+        result
+    }
+
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        let result = self.limited().batch_execute(sql).await;
+        let error = result
+            .as_ref()
+            .map_or_else(Some, |batch| batch.error.as_ref());
+        self.record(error);
+        result
+    }
+
+    /// Does nothing, because the connection is borrowed.
+    async fn close(self) -> Result<(), DbError> {
+        Ok(())
     }
 }
 

@@ -9,25 +9,27 @@
 //! `settled` (id, settlement) once the job's outcome is committed, or by `left` (id, reason) if the
 //! job is released without one.
 
+mod batch;
 mod rounds;
 
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
-use tracing::debug_span;
+use rowlock_model::{Dialect, Host, Isolation, QueryResult, Value};
 
 use super::Mutation;
 use super::advisory::is_true;
-use super::error::{ClaimError, Phase};
-use super::pool::{Pool, Pooled};
+use super::error::ClaimError;
+use super::job_transaction::JobTransaction;
+use super::pool::Pool;
 use super::queue_key;
-use super::settle::{Job, Settlement, run_settlement};
+use super::settle::{Job, roll_back};
 use super::sql::{Params, Statement};
-use super::statements::{FifoGuard, MAX_BATCH_ROWS, RowLockStatements, SqlOptions, ack_batch};
+use super::statements::{FifoGuard, RowLockStatements, SqlOptions};
 use super::table::{ClaimStrategy, DeclarationError, Table};
 use super::token::Clock;
-use super::trace::{self, claim_span, settle_span, traced};
-use crate::retry::Begin;
+use super::trace::{self, claim_span, traced};
+
+pub use batch::RowLockBatch;
 
 /// The isolation level of a claim's transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -79,7 +81,8 @@ pub struct RowLock<H: Host> {
 struct Shared<H: Host> {
     pool: Pool<H>,
     dialect: Dialect,
-    begin: Begin,
+    /// The level at which a claim's transaction begins, or `None` for the session's default.
+    isolation: Option<Isolation>,
     statements: RowLockStatements,
     options: RowLockOptions,
     table: Table,
@@ -92,24 +95,35 @@ const ROLLBACK_TO: &str = "ROLLBACK TO SAVEPOINT claimed";
 impl<H: Host> Shared<H> {
     fn params(&self) -> Params {
         Params {
-            timestamp_type: self.table.timestamp_type_on(self.dialect),
-            now_micros: self.pool.host().now_micros(),
-            group: self.options.group.clone(),
-            dead_group: self
-                .table
-                .dead_letter_group_name()
-                .cloned()
-                .map(Value::Text),
-            queue_key: Some(queue_key(&self.table, self.options.group.as_ref())),
-            ..Params::default()
+            queue_key: self.sql_options.fifo.map(|_| queue_key(&self.table)),
+            ..Params::new(&self.table, self.dialect, self.pool.host().now_micros())
         }
     }
 }
 
-/// Returns the statements that begin a claim's transaction, after validating the isolation level.
-fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, DeclarationError> {
+/// What one claim takes.
+struct Wanted {
+    limit: u32,
+    ids: Ids,
+    /// Whether the handler's writes are rolled back unless its job is acknowledged.
+    undoes: bool,
+}
+
+/// The ids of the rows that a claim may take.
+enum Ids {
+    All,
+    After(Value),
+    Only(Value),
+}
+
+/// Validates the isolation level of a claim's transaction. Returns `None` for the session's default.
+fn isolation(
+    dialect: Dialect,
+    level: ClaimIsolation,
+    is_fifo: bool,
+) -> Result<Option<Isolation>, DeclarationError> {
     let reject = |reason: &str| Err(DeclarationError::Invalid(reason.into()));
-    match options.isolation {
+    match level {
         // READ UNCOMMITTED is accepted on MySQL and MariaDB, where locking reads behave the same as
         // at READ COMMITTED.
         ClaimIsolation::At(Isolation::ReadUncommitted) if dialect == Dialect::Postgres => reject(
@@ -117,13 +131,13 @@ fn begin(dialect: Dialect, options: &RowLockOptions) -> Result<Begin, Declaratio
              implement; use `ClaimIsolation::ReadCommitted`",
         ),
         ClaimIsolation::ReadCommitted | ClaimIsolation::At(Isolation::ReadCommitted) => {
-            Ok(Begin::new(dialect, Some(Isolation::ReadCommitted)))
+            Ok(Some(Isolation::ReadCommitted))
         }
-        _ if options.fifo.is_some() => {
+        _ if is_fifo => {
             reject("a FIFO queue requires READ COMMITTED; use `ClaimIsolation::ReadCommitted`")
         }
-        ClaimIsolation::At(level) => Ok(Begin::new(dialect, Some(level))),
-        ClaimIsolation::DatabaseDefault => Ok(Begin::new(dialect, None)),
+        ClaimIsolation::At(level) => Ok(Some(level)),
+        ClaimIsolation::DatabaseDefault => Ok(None),
     }
 }
 
@@ -132,23 +146,25 @@ impl<H: Host> RowLock<H> {
     /// until its transaction ends.
     ///
     /// # Errors
-    /// Returns [`ClaimError::Declaration`] if the table lacks something that an option requires.
+    /// Returns [`ClaimError::Declaration`] if the table lacks something that an option requires, or
+    /// has an advisory key that several rows can share. A key that contains the id is ignored.
     pub fn open(
         pool: Pool<H>,
         dialect: Dialect,
         table: Table,
         options: RowLockOptions,
     ) -> Result<RowLock<H>, ClaimError> {
+        let table = table.in_group(options.group.clone());
         let sql_options = SqlOptions {
             clock: options.clock,
-            fifo: options.fifo,
+            fifo: FifoGuard::select(options.fifo, &table),
             mutation: options.mutation,
             ..SqlOptions::new(ClaimStrategy::RowLock)
         };
         Ok(RowLock {
             shared: Arc::new(Shared {
                 statements: RowLockStatements::new(dialect, &table, sql_options)?,
-                begin: begin(dialect, &options)?,
+                isolation: isolation(dialect, options.isolation, sql_options.fifo.is_some())?,
                 dialect,
                 pool,
                 options,
@@ -170,19 +186,22 @@ impl<H: Host> RowLock<H> {
     /// No row stays locked after an error.
     pub async fn claim(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let span = claim_span(ClaimStrategy::RowLock, &self.shared.table, limit);
-        traced(span, self.claim_jobs(limit, None, None)).await
+        let wanted = Wanted {
+            limit,
+            ids: Ids::All,
+            undoes: self.shared.options.undo_unless_acked,
+        };
+        traced(span, self.claim_jobs(wanted, None)).await
     }
 
-    /// Claims up to `limit` rows, and only those with an id above `after` if that is given. The claim
-    /// runs in the transaction `begun`, or else in a new one.
+    /// Claims rows in the transaction `begun`, or else in a new one.
     async fn claim_jobs(
         &self,
-        limit: u32,
-        after: Option<Value>,
+        wanted: Wanted,
         begun: Option<OpenTransaction<H>>,
     ) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let shared = &self.shared;
-        if shared.options.undo_unless_acked && limit > 1 {
+        if wanted.undoes && wanted.limit > 1 {
             return Err(ClaimError::Declaration(DeclarationError::Invalid(
                 "the option `undo_unless_acked` requires claiming one row at a time; use a limit \
                  of 1"
@@ -193,13 +212,15 @@ impl<H: Host> RowLock<H> {
             Some(open) => open,
             None => self.begin().await?,
         };
-        let claimed = self.lock_rows(&mut open, limit, after).await;
+        let undoes = wanted.undoes;
+        let claimed = self.lock_rows(&mut open, wanted).await;
         match claimed {
             Ok(jobs) if !jobs.is_empty() => Ok(Some(RowLockBatch {
                 shared: Arc::clone(shared),
                 open: Some(open),
                 settled: vec![None; jobs.len()],
                 jobs,
+                undoes,
                 has_writes: false,
                 events_emitted: false,
             })),
@@ -219,11 +240,16 @@ impl<H: Host> RowLock<H> {
         let shared = &self.shared;
         let session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
         let mut open = OpenTransaction {
-            session,
+            tx: JobTransaction::deferred(
+                &shared.pool,
+                shared.dialect,
+                Some(session),
+                shared.isolation,
+                shared.options.mutation,
+            ),
             release: None,
         };
-        shared.pool.host().name_step("begin");
-        if let Err(error) = shared.begin.send(&mut *open.session).await {
+        if let Err(error) = open.tx.begin().await {
             let error = ClaimError::Database(error);
             open.roll_back_after(&error).await;
             return Err(error);
@@ -234,13 +260,17 @@ impl<H: Host> RowLock<H> {
     async fn lock_rows(
         &self,
         open: &mut OpenTransaction<H>,
-        limit: u32,
-        after: Option<Value>,
+        wanted: Wanted,
     ) -> Result<Vec<Job>, ClaimError> {
         let shared = &self.shared;
         let mut params = shared.params();
+        let (claim, after) = match wanted.ids {
+            Ids::All => (&shared.statements.claim, None),
+            Ids::After(id) => (&shared.statements.resumed_claim, Some(id)),
+            Ids::Only(id) => (&shared.statements.claim_by_id, Some(id)),
+        };
         params.after = after;
-        params.limit = i64::from(limit);
+        params.limit = i64::from(wanted.limit);
         if let Some(guard) = &shared.statements.guard {
             // From here on the session may hold the FIFO queue's lock, even if the statement fails,
             // so record how to release it first.
@@ -248,41 +278,22 @@ impl<H: Host> RowLock<H> {
                 .release
                 .clone()
                 .map(|release| (release, params.clone()));
-            let acquire = &guard.acquire;
-            let result = open
-                .exec(
-                    Phase::Claim,
-                    "guard",
-                    &acquire.text(&params),
-                    &acquire.bind(&params),
-                )
-                .await?;
-            if !is_true(&result) {
+            if !is_true(&open.exec("guard", &guard.acquire, &params).await?) {
                 open.release = None;
                 return Ok(Vec::new());
             }
         }
-        let claim = match params.after {
-            None => &shared.statements.claim,
-            Some(_) => &shared.statements.resumed_claim,
-        };
-        let result = open
-            .exec(
-                Phase::Claim,
-                "claim",
-                &claim.text(&params),
-                &claim.bind(&params),
-            )
-            .await?;
-        let jobs = Job::from_result(&result, &shared.table, None)?;
+        let result = claim.run(open.tx.pooled()?, "claim", &params).await;
+        let jobs = Job::from_result(&result.map_err(ClaimError::Database)?, &shared.table, None)?;
         for job in &jobs {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let now = params.now_micros.into();
             let params = [job.id().clone(), attempt, Value::Null, now];
             trace::emit(shared.pool.host(), "claimed", &params);
         }
-        if shared.options.undo_unless_acked && !jobs.is_empty() {
-            open.exec(Phase::Claim, "savepoint", SAVEPOINT, &[]).await?;
+        if wanted.undoes && !jobs.is_empty() {
+            let saved = open.tx.pooled()?.control("savepoint", SAVEPOINT).await;
+            saved.map_err(ClaimError::Database)?;
         }
         Ok(jobs)
     }
@@ -298,35 +309,30 @@ impl<H: Host> std::fmt::Debug for RowLock<H> {
 
 /// A connection with an open transaction. Dropping it closes the connection, which rolls back.
 struct OpenTransaction<H: Host> {
-    session: Pooled<H>,
+    tx: JobTransaction<H>,
     /// The statement that releases the lock of a FIFO queue, if that lock outlasts the transaction,
     /// as a named lock on MySQL and MariaDB does.
     release: Option<(Statement, Params)>,
 }
 
 impl<H: Host> OpenTransaction<H> {
-    /// Executes a statement. `step` is a label that identifies it in the model checker's reports,
-    /// and does not affect the execution.
+    /// Executes a statement in the transaction. An error is never ambiguous, because nothing is stored
+    /// before the commit, and a lost connection rolls back.
     async fn exec(
         &mut self,
-        phase: Phase,
         step: &str,
-        sql: &str,
-        args: &[Value],
+        statement: &Statement,
+        params: &Params,
     ) -> Result<QueryResult, ClaimError> {
-        self.session.host().name_step(step);
-        let result = self.session.execute(sql, args).await;
-        result.map_err(|error| match phase {
-            // Not ambiguous: nothing is stored before the commit, and a lost connection rolls back.
-            Phase::Claim | Phase::Settle => ClaimError::Database(error),
-            Phase::Commit => ClaimError::from_db_error(phase, error),
-        })
+        let result = self.tx.pooled()?.exec(step, statement, params).await;
+        result.map_err(ClaimError::Database)
     }
 
     /// Rolls back. If that fails, closes the connection, which also rolls back.
     async fn roll_back(mut self) {
-        self.session.host().name_step("rollback");
-        if self.session.execute("ROLLBACK", &[]).await.is_ok() {
+        if let Ok(session) = self.tx.pooled()
+            && roll_back(session).await.is_ok()
+        {
             self.put_back().await;
         }
     }
@@ -341,267 +347,16 @@ impl<H: Host> OpenTransaction<H> {
     /// Returns the connection to the pool after its transaction has ended. If it may still hold the
     /// lock of a FIFO queue, releases that lock first. If the server does not confirm the release,
     /// closes the connection instead, which frees the lock.
-    async fn put_back(mut self) {
-        if let Some((release, values)) = self.release.take() {
-            self.session.host().name_step("unguard");
-            let result = self
-                .session
-                .execute(&release.text(&values), &release.bind(&values))
-                .await;
+    async fn put_back(self) {
+        let Some(mut session) = self.tx.into_pooled() else {
+            return;
+        };
+        if let Some((release, params)) = self.release {
+            let result = session.exec("unguard", &release, &params).await;
             if !result.is_ok_and(|result| is_true(&result)) {
                 return;
             }
         }
-        self.session.put_back();
-    }
-}
-
-/// Jobs whose rows were locked by one claim, in a transaction that is still open. Each job is
-/// *settled* individually with an outcome, such as an acknowledgment or a retry, and all outcomes
-/// take effect together on [`commit`](RowLockBatch::commit). Dropping the batch before that closes
-/// the connection and frees all its rows.
-pub struct RowLockBatch<H: Host> {
-    shared: Arc<Shared<H>>,
-    /// The transaction that holds the locks on the jobs' rows, or `None` once it has ended.
-    open: Option<OpenTransaction<H>>,
-    jobs: Vec<Job>,
-    /// For each job in `jobs`, the outcome that has been written in the transaction, if any.
-    settled: Vec<Option<Settlement>>,
-    /// Whether the transaction may have writes to commit.
-    has_writes: bool,
-    /// Whether the event that ends each job's claim (`settled` or `left`) has been emitted, in
-    /// which case dropping the batch does not emit it again.
-    events_emitted: bool,
-}
-
-impl<H: Host> RowLockBatch<H> {
-    /// Returns the claimed rows, ordered by priority, then due time, then id.
-    pub fn jobs(&self) -> &[Job] {
-        &self.jobs
-    }
-
-    /// Returns the claim's connection, so that the handler can write in the same transaction. Those
-    /// writes commit atomically with the outcomes of the jobs. The caller must not end the
-    /// transaction.
-    ///
-    /// Returns `None` if an error has ended the transaction.
-    pub fn session(&mut self) -> Option<&mut H::Session> {
-        self.has_writes = true;
-        self.open.as_mut().map(|open| &mut *open.session)
-    }
-
-    /// Writes the outcome, such as an acknowledgment or a retry, of the job at `index` in
-    /// [`jobs`](Self::jobs). It takes effect on commit.
-    ///
-    /// # Errors
-    /// Returns [`ClaimError::RowGone`], leaving the transaction open, if `index` is out of range or
-    /// the job is already settled. Any other failure, except [`ClaimError::Declaration`], rolls
-    /// back the transaction: every job in the batch is redelivered, and no attempt is counted.
-    pub async fn settle(&mut self, index: usize, settlement: Settlement) -> Result<(), ClaimError> {
-        let Some(job) = self
-            .jobs
-            .get(index)
-            .filter(|_| self.settled[index].is_none())
-        else {
-            return Err(ClaimError::RowGone);
-        };
-        let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
-        let shared = Arc::clone(&self.shared);
-        let statements = match shared.statements.settle.statements(settlement) {
-            Ok(statements) => statements,
-            Err(error) => {
-                self.open = Some(open);
-                return Err(error.into());
-            }
-        };
-        let undo = shared.options.undo_unless_acked && settlement != Settlement::Ack;
-        let mut params = shared.params();
-        params.id = Some(job.id().clone());
-        params.set_retry_delay(settlement);
-        let span = settle_span(job, settlement);
-        // This future owns the connection while the statement runs, so cancellation closes it.
-        let write = async {
-            if undo {
-                open.exec(Phase::Settle, "undo", ROLLBACK_TO, &[]).await?;
-            }
-            let host = shared.pool.host();
-            let session = &mut *open.session;
-            match run_settlement(host, session, statements, &params, settlement).await {
-                Ok(None) => Ok(false),
-                Ok(Some(1)) => Ok(true),
-                Ok(Some(rows)) => Err(ClaimError::unexpected_row_count(rows)),
-                // Not ambiguous: nothing is stored before the commit, and a lost connection rolls
-                // back.
-                Err(error) => Err(ClaimError::Database(error)),
-            }
-        };
-        match traced(span, write).await {
-            Ok(wrote) => {
-                self.open = Some(open);
-                self.settled[index] = Some(settlement);
-                self.has_writes |= wrote;
-                Ok(())
-            }
-            Err(error) => {
-                open.roll_back_after(&error).await;
-                Err(error)
-            }
-        }
-    }
-
-    /// Acknowledges the jobs at `indexes` in [`jobs`](Self::jobs). This takes effect on commit.
-    ///
-    /// PostgreSQL needs one statement per 100 jobs. MySQL and MariaDB get one statement per job,
-    /// because they may scan a small table for a list of ids, and would then deadlock on the rows
-    /// of other claims.
-    ///
-    /// # Errors
-    /// Same as [`settle`](Self::settle).
-    pub async fn ack_batch(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
-        let mut unsettled: Vec<bool> = self.settled.iter().map(Option::is_none).collect();
-        let take = |index: &usize| unsettled.get_mut(*index).is_some_and(std::mem::take);
-        if !indexes.iter().all(take) {
-            return Err(ClaimError::RowGone);
-        }
-        let rows = match self.shared.dialect {
-            Dialect::Postgres => MAX_BATCH_ROWS,
-            _ => 1,
-        };
-        for indexes in indexes.chunks(rows) {
-            if let [index] = indexes {
-                self.settle(*index, Settlement::Ack).await?;
-            } else {
-                let span = debug_span!("ack_batch", jobs = indexes.len());
-                traced(span, self.ack_together(indexes)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Acknowledges the jobs at `indexes` in one statement. The indexes must be distinct, and the
-    /// jobs must not have an outcome yet.
-    async fn ack_together(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
-        let shared = &self.shared;
-        let rows = indexes.len();
-        let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
-        let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
-        let mut params = shared.params();
-        params.batch_ids = indexes.iter().map(|i| self.jobs[*i].id().clone()).collect();
-        let sql = statement.text(&params);
-        let args = statement.bind(&params);
-        let error = match open.exec(Phase::Settle, "ack-batch", &sql, &args).await {
-            Ok(result) if result.affected == rows as u64 => {
-                self.open = Some(open);
-                self.has_writes = true;
-                for index in indexes {
-                    self.settled[*index] = Some(Settlement::Ack);
-                }
-                return Ok(());
-            }
-            Ok(result) if result.affected < rows as u64 => ClaimError::RowGone,
-            Ok(result) => ClaimError::unexpected_row_count(result.affected),
-            Err(error) => error,
-        };
-        open.roll_back_after(&error).await;
-        Err(error)
-    }
-
-    /// Commits the transaction, which stores the outcomes of the jobs. Jobs that were given no
-    /// outcome are released unchanged.
-    ///
-    /// # Errors
-    /// * [`ClaimError::RolledBack`]: an earlier statement failed and its error was ignored. Nothing
-    ///   was stored.
-    /// * [`ClaimError::Ambiguous`]: the connection was lost, and the commit may or may not have
-    ///   taken effect.
-    /// * [`ClaimError::Database`]: the server rejected the commit. Nothing was stored.
-    pub async fn commit(self) -> Result<(), ClaimError> {
-        let span = debug_span!("commit", jobs = self.jobs.len());
-        traced(span, self.end_transaction()).await
-    }
-
-    async fn end_transaction(mut self) -> Result<(), ClaimError> {
-        let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
-        if !self.has_writes {
-            open.roll_back().await;
-            self.emit_settled();
-            return Ok(());
-        }
-        match open.exec(Phase::Commit, "commit", "COMMIT", &[]).await {
-            Ok(result) => {
-                open.put_back().await;
-                // In a failed transaction, the server reports success for COMMIT but returns the
-                // tag ROLLBACK.
-                let ignore = mutated!(self.shared.options.mutation, Mutation::IgnoreCommitTag);
-                if &*result.tag == "COMMIT" || ignore {
-                    self.emit_settled();
-                    Ok(())
-                } else {
-                    Err(ClaimError::RolledBack)
-                }
-            }
-            Err(error) => {
-                open.roll_back_after(&error).await;
-                Err(error)
-            }
-        }
-    }
-
-    /// Reports the end of each job's claim to logs and to the model checker ([`Host::emit`]). The
-    /// event is `settled` for a job that was given an outcome, and `left` for one that was released
-    /// without.
-    fn emit_settled(&mut self) {
-        for (job, settled) in self.jobs.iter().zip(&self.settled) {
-            let (event, how) = match settled {
-                Some(settlement) => ("settled", settlement.name()),
-                None => ("left", "release"),
-            };
-            trace::emit(
-                self.shared.pool.host(),
-                event,
-                &[job.id().clone(), how.into()],
-            );
-        }
-        self.events_emitted = true;
-    }
-
-    /// Gives the outcome `settlement` to every job in the batch that has none yet, and commits.
-    ///
-    /// # Errors
-    /// Same as [`settle`](Self::settle) and [`commit`](Self::commit).
-    pub async fn settle_all(mut self, settlement: Settlement) -> Result<(), ClaimError> {
-        for index in 0..self.jobs.len() {
-            if self.settled[index].is_none() {
-                self.settle(index, settlement).await?;
-            }
-        }
-        self.commit().await
-    }
-
-    /// Rolls back, releasing every job unchanged.
-    pub async fn release(mut self) {
-        if let Some(open) = self.open.take() {
-            open.roll_back().await;
-        }
-    }
-}
-
-impl<H: Host> Drop for RowLockBatch<H> {
-    fn drop(&mut self) {
-        if self.events_emitted {
-            return;
-        }
-        for job in &self.jobs {
-            let values = [job.id().clone(), "rollback".into()];
-            trace::emit(self.shared.pool.host(), "left", &values);
-        }
-    }
-}
-
-impl<H: Host> std::fmt::Debug for RowLockBatch<H> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RowLockBatch")
-            .field("jobs", &self.jobs)
-            .finish_non_exhaustive()
+        session.put_back();
     }
 }

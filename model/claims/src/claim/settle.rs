@@ -4,11 +4,15 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{Column, DbError, ErrorClass, Host, QueryResult, Row, Session, Value};
+use rowlock_model::{
+    Column, DbError, ErrorClass, Host, Isolation, QueryResult, Row, Session, Value,
+};
 
 use super::error::{ClaimError, Phase};
+use super::pool::Pooled;
 use super::sql::{Params, Statement};
 use super::table::Table;
+use super::token::Token;
 use crate::query::{Decode, FromRow, RowRef};
 use crate::retry::Begin;
 
@@ -56,7 +60,7 @@ pub struct Job {
     attempt: Option<i64>,
     /// The value of the row's fencing counter before this claim incremented it. The counter
     /// identifies the current holder of a lease.
-    pub(super) fence: Option<i64>,
+    fence: Option<i64>,
     columns: Arc<[Column]>,
     row: Row,
 }
@@ -93,6 +97,14 @@ impl Job {
     /// Fails if a column is missing or has the wrong type.
     pub fn decode<T: FromRow>(&self) -> Result<T, DbError> {
         T::from_row(RowRef::new(&self.columns, &self.row))
+    }
+
+    /// Returns the token of this claim, which has written the expiry `expiry_micros`.
+    pub(super) fn token(&self, expiry_micros: i64) -> Token {
+        Token::written(
+            expiry_micros,
+            self.fence.map(|before| before.saturating_add(1)),
+        )
     }
 
     /// Builds one job per row of a query result, preserving the order.
@@ -166,7 +178,12 @@ pub(super) fn sort_in_claim_order(mut jobs: Vec<Job>, table: &Table) -> Vec<Job>
     jobs.sort_by(|a, b| {
         let columns = table.order_columns();
         let value = |job: &'_ Job, column: &str| job.get(column).unwrap_or(&null).clone();
-        let orders = columns.map(|c| sqlite_order(&value(a, c), &value(b, c)));
+        let is_undated =
+            |job, column| table.retry_after.as_ref() == Some(column) && value(job, column) == null;
+        let orders = columns.map(|c| {
+            let by_value = sqlite_order(&value(a, c), &value(b, c));
+            is_undated(a, c).cmp(&is_undated(b, c)).then(by_value)
+        });
         orders.fold(Ordering::Equal, Ordering::then)
     });
     jobs
@@ -204,10 +221,7 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
     let mut rows = None;
     for statement in statements {
         host.name_step(settlement.name());
-        let result = session
-            .execute(&statement.text(params), &statement.bind(params))
-            .await?;
-        rows = Some(result.affected);
+        rows = Some(statement.run(session, params).await?.affected);
     }
     Ok(rows)
 }
@@ -215,72 +229,76 @@ pub(super) async fn run_settlement<H: Host, S: Session>(
 /// Stores and commits a job's outcome on a connection owned by the queue. Returns the number of
 /// affected rows, or `None` if there is nothing to write.
 ///
-/// If the handler has a transaction open (`in_transaction`), an acknowledgment commits it, and any
-/// other outcome rolls it back first. If the outcome takes several statements or is written in the
-/// handler's transaction, it is committed only if its last statement affected exactly one row.
-pub(super) async fn send_settlement<H: Host, S: Session>(
-    host: &H,
-    session: &mut S,
+/// If the outcome takes several statements, or is written in a transaction that is already open
+/// (`in_transaction`), it is committed only if its last statement affected exactly one row.
+pub(super) async fn send_settlement<H: Host>(
+    session: &mut Pooled<H>,
     statements: &[Statement],
     params: &Params,
     settlement: Settlement,
     in_transaction: bool,
 ) -> Result<Option<u64>, ClaimError> {
-    let mut open = in_transaction;
-    if open && settlement != Settlement::Ack {
-        host.name_step("undo");
-        let undone = session.execute("ROLLBACK", &[]).await;
-        undone.map_err(ClaimError::Database)?;
-        open = false;
+    let host = session.host().clone();
+    let begins = !in_transaction && statements.len() > 1;
+    if begins {
+        begin(session, None).await?;
     }
-    if !open && statements.len() > 1 {
-        host.name_step("begin");
-        let begun = Begin::new(session.dialect(), None).send(session).await;
-        begun.map_err(ClaimError::Database)?;
-        open = true;
-    }
-    let result = run_settlement(host, session, statements, params, settlement).await;
-    if !open {
+    let result = run_settlement(&host, &mut session.own(), statements, params, settlement).await;
+    if !in_transaction && !begins {
         return result.map_err(|error| ClaimError::from_db_error(Phase::Settle, error));
     }
     match result {
         Ok(rows @ (None | Some(1))) => {
-            commit(host, session).await?;
+            commit(session).await?;
             Ok(rows)
         }
         Ok(rows) => {
-            host.name_step("rollback");
-            let undone = session.execute("ROLLBACK", &[]).await;
-            undone.map_err(ClaimError::Database)?;
+            roll_back(session).await.map_err(ClaimError::Database)?;
             Ok(rows)
         }
         Err(error) => {
-            if error.class != ErrorClass::ConnectionLost {
-                host.name_step("rollback");
-                // Report the statement's error even if the rollback fails too.
-                let _ = session.execute("ROLLBACK", &[]).await;
-            }
+            roll_back_after(session, &error).await;
             Err(ClaimError::Database(error))
         }
     }
 }
 
-/// Commits, treating a `ROLLBACK` command tag as a failure.
-pub(super) async fn commit<H: Host, S: Session>(
-    host: &H,
-    session: &mut S,
+/// Begins a transaction at `isolation`, or at the session's default level.
+pub(super) async fn begin<H: Host>(
+    session: &mut Pooled<H>,
+    isolation: Option<Isolation>,
 ) -> Result<(), ClaimError> {
-    host.name_step("commit");
-    match session.execute("COMMIT", &[]).await {
+    session.host().name_step("begin");
+    let begin = Begin::new(session.dialect(), isolation);
+    let begun = begin.send(&mut session.own()).await;
+    begun.map_err(ClaimError::Database)
+}
+
+/// Commits, treating a `ROLLBACK` command tag as a failure.
+pub(super) async fn commit<H: Host>(session: &mut Pooled<H>) -> Result<(), ClaimError> {
+    match session.control("commit", "COMMIT").await {
         Ok(result) if &*result.tag == "ROLLBACK" => Err(ClaimError::RolledBack),
         Ok(_) => Ok(()),
         Err(error) => {
-            let lost = error.class == ErrorClass::ConnectionLost;
-            if !lost {
-                host.name_step("rollback");
-                let _ = session.execute("ROLLBACK", &[]).await;
-            }
+            roll_back_after(session, &error).await;
             Err(ClaimError::from_db_error(Phase::Commit, error))
         }
+    }
+}
+
+/// Rolls back. If that fails, the connection is not reused, and closing it rolls back.
+pub(super) async fn roll_back<H: Host>(session: &mut Pooled<H>) -> Result<(), DbError> {
+    let result = session.control("rollback", "ROLLBACK").await;
+    if result.is_err() {
+        session.close_when_dropped();
+    }
+    result.map(drop)
+}
+
+/// Rolls back, unless `error` shows that the connection was lost. The caller reports `error` even if
+/// the rollback fails too.
+async fn roll_back_after<H: Host>(session: &mut Pooled<H>, error: &DbError) {
+    if error.class != ErrorClass::ConnectionLost {
+        let _ = roll_back(session).await;
     }
 }

@@ -4,18 +4,15 @@
 //! storing its outcome, such as an acknowledgment.
 //!
 //! ```text
-//!            insert                 begin_extend
-//!   (free) ----------> Held(token) --------------> Extending(held, next)
-//!     ^                  |   ^  ^                    |      |       |
-//!     |     begin_settle |   |  +---- succeeded: next, -----+       | lost
-//!     |                  v   |        unknown: the old one          v
-//!     +--- done ---- Settling(token)                              Lost
-//!                            | lost                                 ^
-//!                            +--------------------------------------+
+//!            insert             begin_settle
+//!   (free) ----------> Held ------------------> Settling ---- done ----> (free)
+//!                       |   <---- dropped -----    |
+//!                       +-- lost --> Lost <-- lost +
 //! ```
 //!
-//! A settlement waits while its slot is being renewed, and then uses the token that the renewal
-//! left. `tests/loom.rs` checks this state machine in every interleaving of threads.
+//! A renewal begins only in the state `Held`. A settlement waits while its slot is being renewed,
+//! and then uses the token that the renewal left. `tests/loom.rs` checks this state machine in every
+//! interleaving of threads.
 
 use rowlock_model::Value;
 
@@ -31,17 +28,9 @@ pub(super) struct SlotKey(usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SlotState {
     /// The lease is held, as far as this process knows.
-    Held(Token),
-    /// The statement that renews the lease has been started, and its result is not known yet.
-    Extending {
-        /// The token that applies if the renewal has no effect.
-        held: Token,
-        /// The token that applies if the renewal succeeds.
-        next: Token,
-    },
-    /// The job's outcome, such as its acknowledgment, is being written with this token. The lease
-    /// is not renewed meanwhile.
-    Settling(Token),
+    Held,
+    /// The job's outcome, such as its acknowledgment, is being written. No renewal begins meanwhile.
+    Settling,
     /// The lease is no longer held: a statement that required its token matched no row.
     Lost,
 }
@@ -49,7 +38,16 @@ enum SlotState {
 #[derive(Debug)]
 struct Slot {
     id: Value,
+    token: Token,
     state: SlotState,
+    /// Whether a renewal has been started, and its result is not known yet.
+    is_extending: bool,
+}
+
+impl Slot {
+    fn can_extend(&self) -> bool {
+        self.state == SlotState::Held && !self.is_extending
+    }
 }
 
 /// The leases that one queue holds. Each claimed job has one entry (slot), which is `None` when it
@@ -71,7 +69,9 @@ impl Slots {
     pub(super) fn insert(&self, id: Value, token: Token) -> SlotKey {
         let slot = Some(Slot {
             id,
-            state: SlotState::Held(token),
+            token,
+            state: SlotState::Held,
+            is_extending: false,
         });
         self.slots
             .with(|slots| match slots.iter().position(Option::is_none) {
@@ -90,9 +90,7 @@ impl Slots {
     /// not already being renewed or ended.
     pub(super) fn held_keys(&self) -> Vec<SlotKey> {
         self.slots.with(|slots| {
-            let held = |slot: &Option<Slot>| {
-                matches!(slot, Some(slot) if matches!(slot.state, SlotState::Held(_)))
-            };
+            let held = |slot: &Option<Slot>| slot.as_ref().is_some_and(Slot::can_extend);
             let keys = slots.iter().enumerate().filter(|(_, slot)| held(slot));
             keys.map(|(index, _)| SlotKey(index)).collect()
         })
@@ -104,22 +102,23 @@ impl Slots {
             .with(|slots| !matches!(get(slots, key), Some(slot) if slot.state != SlotState::Lost))
     }
 
-    /// Marks the lease with this key as being renewed until `expiry_micros`. Returns `None` unless
-    /// its state is `Held`, for example because it is lost or is already being renewed.
-    pub(super) fn begin_extend(&self, key: SlotKey, expiry_micros: i64) -> Option<Extension<'_>> {
+    /// Marks the lease with this key as being renewed. `meanwhile` derives the token that applies
+    /// until the result is known. Returns `None` if the lease is lost, or is being renewed or ended.
+    pub(super) fn begin_extend(
+        &self,
+        key: SlotKey,
+        meanwhile: impl FnOnce(Token) -> Token,
+    ) -> Option<Extension<'_>> {
         self.slots.with(|slots| {
-            let slot = get(slots, key)?;
-            let SlotState::Held(held) = slot.state else {
-                return None;
-            };
-            let next = held.extended(expiry_micros);
-            slot.state = SlotState::Extending { held, next };
+            let slot = get(slots, key).filter(|slot| slot.can_extend())?;
+            let held = slot.token;
+            slot.token = meanwhile(held);
+            slot.is_extending = true;
             Some(Extension {
                 slots: self,
                 key,
                 id: slot.id.clone(),
                 held,
-                next,
             })
         })
     }
@@ -142,7 +141,7 @@ impl Slots {
     /// itself be blocked by the transaction that writes the outcome.
     ///
     /// With [`super::TokenRule::Expiry`] the token may then be stale, so the settlement can report
-    /// a lost lease although no other worker took it. Fencing tokens do not change on renewal.
+    /// a lost lease although no other worker took it. A fenced token covers both results.
     pub(super) fn begin_settle_nowait(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
         self.try_settle(key, true).unwrap_or(Err(Lost))
     }
@@ -155,20 +154,21 @@ impl Slots {
             let Some(slot) = get(slots, key) else {
                 return Some(Err(Lost));
             };
-            let token = match slot.state {
-                SlotState::Held(token) => token,
-                SlotState::Extending { held, .. } if nowait => held,
-                SlotState::Extending { .. } => return None,
-                // `Settling` is not expected here, because settling a job needs
-                // `&mut LeaseDelivery`, which rules out two concurrent calls.
-                SlotState::Settling(_) | SlotState::Lost => return Some(Err(Lost)),
-            };
-            slot.state = SlotState::Settling(token);
+            // `Settling` is not expected here, because settling a job needs `&mut LeaseDelivery`,
+            // which rules out two concurrent calls.
+            if slot.state != SlotState::Held {
+                return Some(Err(Lost));
+            }
+            if slot.is_extending && !nowait {
+                return None;
+            }
+            slot.state = SlotState::Settling;
             Some(Ok(Settling {
                 slots: self,
                 key,
                 id: slot.id.clone(),
-                token,
+                token: slot.token,
+                is_done: false,
             }))
         })
     }
@@ -199,40 +199,48 @@ fn get(slots: &mut [Option<Slot>], key: SlotKey) -> Option<&mut Slot> {
 }
 
 /// A lease renewal in progress. If this is dropped without reporting a result, it is unknown
-/// whether the lease was renewed, and the job keeps its old token.
+/// whether the lease was renewed, and the job keeps the token that covers both cases.
 #[derive(Debug)]
 pub(super) struct Extension<'a> {
     slots: &'a Slots,
     key: SlotKey,
     pub(super) id: Value,
     pub(super) held: Token,
-    next: Token,
 }
 
 impl Extension<'_> {
-    /// Records that the renewal updated the row, so the job now has the token with the new expiry.
-    pub(super) fn succeeded(self) {
-        self.end(SlotState::Held(self.next));
+    /// Records that the lease is still held, and is now identified by `token`.
+    pub(super) fn held_with(self, token: Token) {
+        self.end(|slot| slot.token = token);
     }
 
-    /// Records that the renewal matched no row, which means that the lease is lost.
+    /// Records that the renewal matched no row. The lease is lost, unless the job's own outcome is
+    /// being written, which may be the reason.
     pub(super) fn lost(self) {
-        self.end(SlotState::Lost);
+        let held = self.held;
+        self.end(|slot| {
+            slot.token = held;
+            if slot.state == SlotState::Held {
+                slot.state = SlotState::Lost;
+            }
+        });
     }
 
-    fn end(&self, to: SlotState) {
-        let held = self.held;
-        let next = self.next;
-        self.slots
-            .transition(self.key, SlotState::Extending { held, next }, to);
+    /// Ends the renewal. This does nothing if it has ended, or if its slot has gone to another job.
+    fn end(&self, record: impl FnOnce(&mut Slot)) {
+        self.slots.slots.with(|slots| {
+            if let Some(slot) = get(slots, self.key).filter(|slot| slot.is_extending) {
+                slot.is_extending = false;
+                record(slot);
+            }
+        });
         self.slots.extended.notify_all();
     }
 }
 
 impl Drop for Extension<'_> {
     fn drop(&mut self) {
-        // A no-op if a result was reported, because the state is then not `Extending`.
-        self.end(SlotState::Held(self.held));
+        self.end(|_| {});
     }
 }
 
@@ -244,26 +252,30 @@ pub(super) struct Settling<'a> {
     key: SlotKey,
     pub(super) id: Value,
     pub(super) token: Token,
+    is_done: bool,
 }
 
 impl Settling<'_> {
     /// Stops tracking the job's lease, because the job's outcome was stored, or because it will
     /// never be known whether it was.
-    pub(super) fn done(self) {
+    pub(super) fn done(mut self) {
         self.slots.free(self.key);
+        // The slot may already belong to another job, whose state the destructor must not change.
+        self.is_done = true;
     }
 
     /// Records that the statement for this job matched no row, which means that its lease is lost.
     pub(super) fn lost(self) {
         self.slots
-            .transition(self.key, SlotState::Settling(self.token), SlotState::Lost);
+            .transition(self.key, SlotState::Settling, SlotState::Lost);
     }
 }
 
 impl Drop for Settling<'_> {
     fn drop(&mut self) {
-        let token = self.token;
-        self.slots
-            .transition(self.key, SlotState::Settling(token), SlotState::Held(token));
+        if !self.is_done {
+            self.slots
+                .transition(self.key, SlotState::Settling, SlotState::Held);
+        }
     }
 }

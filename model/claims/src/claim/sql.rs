@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, Value};
+use rowlock_model::{DbError, Dialect, QueryResult, Session, Value};
 
 use super::settle::Settlement;
-use super::table::TimestampType;
+use super::table::{Table, TimestampType};
 use super::token::Token;
+use crate::REPLY_LIMIT;
 
 /// The meaning of a statement parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,11 +27,8 @@ pub(super) enum Arg {
     Limit,
     /// The row's id.
     Id,
-    /// The expiry that this worker last wrote into the row. It identifies the worker's claim if
-    /// there is no fencing token.
-    HeldExpiry,
-    /// The fencing token of this worker's claim: the value of the row's counter after the claim.
-    Fence,
+    /// A part of the token of this worker's claim.
+    Held(TokenPart),
     /// The time at which the row is due again.
     RetryAt,
     /// The retry delay, as an interval.
@@ -45,14 +43,25 @@ pub(super) enum Arg {
     QueueKey,
     /// The id of the row at this index in a batch.
     BatchId(usize),
-    /// The lease expiry that this worker last wrote into the row at this index in a batch.
-    BatchExpiry(usize),
-    /// The fencing token of this worker's claim of the row at this index in a batch.
-    BatchFence(usize),
+    /// A part of the token of this worker's claim of the row at this index in a batch.
+    BatchHeld(usize, TokenPart),
     /// The advisory key at this index in a batch.
     BatchKey(usize),
-    /// The id after which a claim resumes.
+    /// The id after which a claim resumes, or of the only row that it may claim.
     After,
+    /// The schema in the table's declaration.
+    Schema,
+}
+
+/// A value of a [`Token`] that a statement compares with a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum TokenPart {
+    /// The value of the row's counter after the claim.
+    Fence,
+    /// The lowest expiry that the row can have.
+    Earliest,
+    /// The highest expiry that the row can have. It identifies the claim if there is no counter.
+    Latest,
 }
 
 /// A SQL statement and the meaning of each of its placeholders, in order.
@@ -85,9 +94,32 @@ pub(super) struct Params {
     pub(super) batch_tokens: Vec<Token>,
     pub(super) batch_keys: Vec<Arc<str>>,
     pub(super) after: Option<Value>,
+    pub(super) schema: Option<Arc<str>>,
+    /// Text to put before the statement.
+    pub(super) prefix: &'static str,
 }
 
 impl Params {
+    /// Returns the values that are the same for every statement on `table` at this time.
+    pub(super) fn new(table: &Table, dialect: Dialect, now_micros: i64) -> Params {
+        Params {
+            timestamp_type: table.timestamp_type_on(dialect),
+            now_micros,
+            group: table.group_value.clone(),
+            dead_group: table.dead_letter_group_name().cloned().map(Value::Text),
+            schema: table.schema.clone(),
+            ..Params::default()
+        }
+    }
+
+    fn token_part(&self, token: Token, part: TokenPart) -> Value {
+        match part {
+            TokenPart::Fence => token.fence.map_or(Value::Null, Value::Int),
+            TokenPart::Earliest => self.timestamp(token.earliest_micros),
+            TokenPart::Latest => self.timestamp(token.latest_micros),
+        }
+    }
+
     fn timestamp(&self, micros: i64) -> Value {
         match self.timestamp_type {
             TimestampType::WithTimeZone => Value::TimestampTz(micros),
@@ -118,13 +150,9 @@ impl Params {
             Arg::Group => self.group.clone().unwrap_or(Value::Null),
             Arg::Limit => Value::Int(self.limit),
             Arg::Id => self.id.clone().unwrap_or(Value::Null),
-            Arg::HeldExpiry => self
+            Arg::Held(part) => self
                 .token
-                .map_or(Value::Null, |t| self.timestamp(t.expiry_micros)),
-            Arg::Fence => self
-                .token
-                .and_then(|t| t.fence)
-                .map_or(Value::Null, Value::Int),
+                .map_or(Value::Null, |token| self.token_part(token, part)),
             Arg::RetryAt => self.timestamp(self.now_micros.saturating_add(self.retry_in_micros)),
             Arg::RetryIn => interval(self.retry_in_micros),
             Arg::RetryMicros => Value::Int(self.retry_in_micros),
@@ -134,8 +162,8 @@ impl Params {
             Arg::After => self.after.clone().unwrap_or(Value::Null),
             Arg::BatchKey(row) => Value::Text(Arc::clone(&self.batch_keys[row])),
             Arg::BatchId(row) => self.batch_ids[row].clone(),
-            Arg::BatchExpiry(row) => self.timestamp(self.batch_tokens[row].expiry_micros),
-            Arg::BatchFence(row) => self.batch_tokens[row].fence.map_or(Value::Null, Value::Int),
+            Arg::BatchHeld(row, part) => self.token_part(self.batch_tokens[row], part),
+            Arg::Schema => self.schema.clone().map_or(Value::Null, Value::Text),
         }
     }
 }
@@ -144,7 +172,8 @@ impl Statement {
     /// Returns the SQL text for these values.
     pub(super) fn text(&self, params: &Params) -> Cow<'_, str> {
         match self.limit_at {
-            None => Cow::Borrowed(&self.sql),
+            None if params.prefix.is_empty() => Cow::Borrowed(&self.sql),
+            None => Cow::Owned(format!("{}{}", params.prefix, self.sql)),
             Some(at) => {
                 let (before, after) = self.sql.split_at(at);
                 Cow::Owned(format!("{before}{}{after}", params.limit))
@@ -155,6 +184,18 @@ impl Statement {
     /// Returns the arguments in placeholder order.
     pub(super) fn bind(&self, params: &Params) -> Vec<Value> {
         self.args.iter().map(|arg| params.get(*arg)).collect()
+    }
+
+    /// Executes the statement with these values, and waits for a limited time.
+    pub(super) async fn run(
+        &self,
+        session: &mut impl Session,
+        params: &Params,
+    ) -> Result<QueryResult, DbError> {
+        session.limit_next_request(REPLY_LIMIT);
+        session
+            .execute(&self.text(params), &self.bind(params))
+            .await
     }
 }
 
@@ -232,9 +273,14 @@ impl SqlWriter {
     }
 
     /// Appends a string literal. On MySQL and MariaDB the caller must ensure that it contains no
-    /// backslash, which is an escape character there.
+    /// backslash, whose meaning depends on the SQL mode.
     pub(super) fn literal(&mut self, text: &str) -> &mut SqlWriter {
-        self.raw("'").raw(&text.replace('\'', "''")).raw("'")
+        let text = text.replace('\'', "''");
+        // This form does not depend on the setting `standard_conforming_strings`.
+        if self.dialect == Dialect::Postgres && text.contains('\\') {
+            return self.raw("E'").raw(&text.replace('\\', "\\\\")).raw("'");
+        }
+        self.raw("'").raw(&text).raw("'")
     }
 
     /// Appends a column name, qualified with `alias` unless that is empty.

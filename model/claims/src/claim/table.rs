@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
+use rowlock_model::{Dialect, Value};
 
 /// The SQL type of a table's timestamp columns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -11,7 +11,7 @@ pub enum TimestampType {
     #[default]
     WithTimeZone,
     /// `timestamp` without time zone, holding UTC. On MySQL and MariaDB this is `DATETIME`. Any
-    /// precision works, because lease expiries are rounded to whole seconds.
+    /// precision works, but prefer `DATETIME(6)`; see [`super::TokenRule::Fenced`].
     WithoutTimeZone,
     /// An integer number of microseconds since 1970-01-01 00:00:00 UTC.
     Microseconds,
@@ -75,7 +75,7 @@ pub(super) enum KeyPart {
 /// | --- | --- |
 /// | `group` | only rows in the claimer's group are claimed |
 /// | `priority` | lower values are claimed first |
-/// | `retry_after` | the row is not due before this time; `NULL` means immediately |
+/// | `retry_after` | the row is not due before this time; `NULL` means immediately, but after the due rows that have a time |
 /// | `processed_at` | `NULL` while unfinished; without this column, finished rows are deleted |
 /// | `attempt` | the attempt number; not null, default 1 |
 /// | `locked_until` | the lease expiry; `NULL` while not leased |
@@ -98,6 +98,9 @@ pub struct Table {
     pub(super) timestamp_type: Option<TimestampType>,
     pub(super) dead_letter: Option<DeadLetter>,
     pub(super) advisory_lock: Option<Arc<str>>,
+    pub(super) is_fifo: bool,
+    /// The value of the group column for the queue that has been opened on this declaration.
+    pub(super) group_value: Option<Value>,
 }
 
 /// Where to move a job that cannot be processed (a dead letter).
@@ -169,6 +172,8 @@ impl Table {
             timestamp_type: None,
             dead_letter: None,
             advisory_lock: None,
+            is_fifo: false,
+            group_value: None,
         }
     }
 
@@ -262,6 +267,30 @@ impl Table {
     pub fn advisory_lock(mut self, key: impl Into<Arc<str>>) -> Table {
         self.advisory_lock = Some(key.into());
         self
+    }
+
+    /// Makes every queue on this table FIFO: only its first unfinished row is claimed, and only while
+    /// no other row of the queue is in flight. A queue consists of the rows of one group, or of the
+    /// whole table if it has no group column.
+    ///
+    /// With the advisory strategy, all rows of a queue must have the same key, so the key may use no
+    /// column other than the group.
+    #[must_use]
+    pub fn fifo(mut self) -> Table {
+        self.is_fifo = true;
+        self
+    }
+
+    /// Returns the declaration for the queue of the rows in `group`.
+    pub(super) fn in_group(mut self, group: Option<Value>) -> Table {
+        self.group_value = group;
+        self
+    }
+
+    /// Returns whether the advisory key contains the id column, so that no two rows share a key.
+    pub(super) fn has_key_per_row(&self) -> Result<bool, DeclarationError> {
+        let id = KeyPart::Column(Arc::clone(&self.id));
+        Ok(self.key_parts()?.contains(&id))
     }
 
     /// Returns the claim strategy that the declaration selects.
@@ -363,6 +392,13 @@ impl Table {
             for part in self.key_parts()? {
                 if let KeyPart::Column(column) = part {
                     validate_identifier(&column, dialect)?;
+                    if self.is_fifo && self.group.as_ref() != Some(&column) {
+                        let message = format!(
+                            "all rows of a FIFO queue must have the same advisory key; remove \
+                             `{{{column}}}` from the key, or make that column the group"
+                        );
+                        return Err(DeclarationError::Invalid(message.into()));
+                    }
                 }
             }
         }

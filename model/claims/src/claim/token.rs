@@ -1,4 +1,9 @@
 //! Lease tokens, clocks and durations.
+//!
+//! A counter in the row tells the claims of that row apart, but starts afresh in a new row with the
+//! same id. A fenced token therefore also has the range of values in which the row's expiry lies
+//! while the claim lasts. A claim of a new row writes an expiry above that range if the old lease
+//! had expired. If the column stores fractions of a second, any later claim does so.
 
 use std::time::Duration;
 
@@ -9,12 +14,13 @@ const SECOND: i64 = 1_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TokenRule {
     /// A fencing token: a counter that every claim increments (the `fence` column, or else the
-    /// attempt column). A worker holds a row while the counter still has the value from its claim
-    /// and the lease has not been released.
+    /// attempt column). A worker holds a row while the counter still has the value from its claim,
+    /// and the row has an expiry that this worker has written.
     ///
-    /// No two claims of a row have the same token, and a renewal does not change it. The holder is
+    /// No two claims of a row have the same counter, and a renewal does not change it. The holder is
     /// therefore identified correctly even after two claims in the same second, a clock that jumps
-    /// backward, or a lost response to a renewal.
+    /// backward, or a lost response to a renewal. The expiry tells the row from a new one that has
+    /// the same id.
     #[default]
     Fenced,
     /// The lease expiry itself, in whole seconds, identifies the holder. This needs no extra
@@ -47,16 +53,83 @@ pub struct Token {
     pub expiry_micros: i64,
     /// The fencing token, if the table has one.
     pub fence: Option<i64>,
+    /// The lowest and the highest value that the row's expiry can have while the claim lasts.
+    pub(super) earliest_micros: i64,
+    pub(super) latest_micros: i64,
 }
 
 impl Token {
-    /// Returns the token after a renewal until `expiry_micros`.
-    #[must_use]
-    pub(super) fn extended(self, expiry_micros: i64) -> Token {
+    /// Returns the token of a claim that has written `expiry_micros`. The column may have dropped
+    /// some or all digits of the fraction.
+    pub(super) fn written(expiry_micros: i64, fence: Option<i64>) -> Token {
         Token {
             expiry_micros,
+            fence,
+            earliest_micros: round_down(expiry_micros),
+            latest_micros: expiry_micros,
+        }
+    }
+
+    /// Returns the token for a row that the server has reported to have the expiry `stored_micros`.
+    #[must_use]
+    pub(super) fn stored(self, stored_micros: i64) -> Token {
+        Token {
+            earliest_micros: stored_micros,
+            latest_micros: stored_micros,
             ..self
         }
+    }
+
+    /// Returns the token after a renewal until `expiry_micros`. With a counter, a renewal never
+    /// shortens the lease.
+    #[must_use]
+    pub(super) fn renewed(self, expiry_micros: i64) -> Token {
+        let new = Token::written(expiry_micros, self.fence);
+        if self.fence.is_none() {
+            return new;
+        }
+        Token {
+            earliest_micros: self.earliest_micros.max(new.earliest_micros),
+            latest_micros: self.latest_micros.max(new.latest_micros),
+            ..new
+        }
+    }
+
+    /// Returns the token for as long as it is unknown whether a renewal that was sent at `now_micros`
+    /// has taken effect.
+    ///
+    /// The range grows only to expiries that nobody can write after this lease has expired. So if a
+    /// renewal comes too late and its reply is lost, the lease counts as lost.
+    #[must_use]
+    pub(super) fn while_renewing(
+        self,
+        lease: LeaseDuration,
+        clock: Clock,
+        now_micros: i64,
+    ) -> Token {
+        let latest_micros = match clock {
+            Clock::Host if now_micros < self.earliest_micros => lease.fenced_expiry(now_micros),
+            Clock::Host => self.latest_micros,
+            Clock::Database => self.earliest_micros.saturating_add(lease.0 - 1),
+        };
+        Token {
+            latest_micros: self.latest_micros.max(latest_micros),
+            ..self
+        }
+    }
+
+    /// Returns the token with which an outcome may be sent again if it is unknown whether it was
+    /// stored, or `None` if there is none.
+    ///
+    /// If the outcome was stored, the row may be gone, and a new one with its id may have been
+    /// claimed within the same second. Only the fraction of the expiry tells those two apart.
+    pub(super) fn for_resending(self) -> Option<Token> {
+        let has_fraction = self.latest_micros != round_down(self.latest_micros);
+        let is_one_second = round_down(self.earliest_micros) == round_down(self.latest_micros);
+        (self.fence.is_some() && has_fraction && is_one_second).then(|| Token {
+            earliest_micros: self.earliest_micros.max(round_down(self.latest_micros) + 1),
+            ..self
+        })
     }
 }
 
@@ -84,6 +157,19 @@ impl LeaseDuration {
         round_up(now_micros.saturating_add(self.0))
     }
 
+    /// Like [`expiry`](Self::expiry), but with a fraction of a second that grows with the fraction of
+    /// `now_micros`, so that a later claim writes a later expiry.
+    ///
+    /// The fraction has only the digits 0 to 4. A column with less precision therefore never rounds
+    /// it up, and the lease still ends within a second of its duration.
+    pub(super) fn fenced_expiry(self, now_micros: i64) -> i64 {
+        const STEPS_PER_SECOND: i64 = 5_i64.pow(6);
+        let step = now_micros.rem_euclid(SECOND) / (SECOND / STEPS_PER_SECOND);
+        let digit = |place| step / 5_i64.pow(place) % 5 * 10_i64.pow(place);
+        self.expiry(now_micros)
+            .saturating_add((0..6).map(digit).sum())
+    }
+
     /// Returns the duration in microseconds.
     pub fn as_micros(self) -> i64 {
         self.0
@@ -101,4 +187,9 @@ fn round_up(micros: i64) -> i64 {
         0 => micros,
         rest => micros.saturating_add(SECOND - rest),
     }
+}
+
+/// Rounds a time in microseconds down to a whole second.
+fn round_down(micros: i64) -> i64 {
+    micros.saturating_sub(micros.rem_euclid(SECOND))
 }

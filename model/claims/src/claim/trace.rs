@@ -6,10 +6,12 @@
 use std::fmt;
 use std::future::Future;
 
-use rowlock_model::{Host, Value};
+use rowlock_model::{DbError, Elapsed, Host, Value};
 use tracing::{Instrument, Span, debug, debug_span, warn};
 
 use super::error::ClaimError;
+use super::handler::Panicked;
+use super::policy::JobError;
 use super::settle::{Job, Settlement};
 use super::table::{ClaimStrategy, Table};
 
@@ -84,5 +86,23 @@ impl fmt::Display for Redacted<'_> {
             other => return other.fmt(f),
         };
         write!(f, "{what}: {:?} ({})", error.class, error.code)
+    }
+}
+
+/// Displays the failure of a handler without any text from the server or from the handler.
+pub(super) struct RedactedFailure<'a>(pub(super) &'a JobError);
+
+impl fmt::Display for RedactedFailure<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let source = self.0.source();
+        if let Some(error) = source.downcast_ref::<ClaimError>() {
+            Redacted(error).fmt(f)
+        } else if let Some(error) = source.downcast_ref::<DbError>() {
+            Redacted(&ClaimError::Database(error.clone())).fmt(f)
+        } else if source.is::<Panicked>() || source.is::<Elapsed>() {
+            write!(f, "{source}")
+        } else {
+            f.write_str("see `TransactionalHandler::on_failure` for the reason")
+        }
     }
 }

@@ -8,6 +8,7 @@ use rowlock_model::{Dialect, Host, Session, Value};
 use super::error::{ClaimError, Phase};
 use super::pool::Pool;
 use super::table::ClaimStrategy;
+use crate::REPLY_LIMIT;
 
 /// The numeric part of a server's version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -21,7 +22,7 @@ pub struct Version {
 }
 
 impl Version {
-    const fn new(major: u32, minor: u32, patch: u32) -> Version {
+    pub(super) const fn new(major: u32, minor: u32, patch: u32) -> Version {
         Version {
             major,
             minor,
@@ -76,8 +77,8 @@ impl FromStr for Version {
     }
 }
 
-/// Queries the server's version and checks that it supports the claim strategy. Call this once
-/// before opening a queue.
+/// Queries the server's version and checks that it supports the claim strategy. [`run_worker`](super::run_worker)
+/// does this when it starts.
 ///
 /// # Errors
 /// Returns [`ClaimError::ServerTooOld`] for MySQL before 8.0.1 and MariaDB before 10.6 (no
@@ -89,18 +90,8 @@ pub async fn check_server<H: Host>(
     strategy: ClaimStrategy,
 ) -> Result<Version, ClaimError> {
     let mut session = pool.acquire().await.map_err(ClaimError::Connect)?;
-    let sql = match dialect {
-        Dialect::Postgres => "SHOW server_version",
-        Dialect::MySql | Dialect::MariaDb => "SELECT VERSION() AS version",
-        Dialect::Sqlite => "SELECT sqlite_version() AS version",
-    };
-    let result = session.execute(sql, &[]).await;
-    let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
+    let found = server_version(&mut session.own(), dialect).await?;
     session.put_back();
-    let text = result.scalar().and_then(Value::as_str).unwrap_or_default();
-    let found: Version = text.parse().map_err(|_| {
-        ClaimError::InvalidData(format!("`{text}` is not a valid server version").into())
-    })?;
     let floor = Version::minimum(dialect, strategy);
     if found >= floor {
         Ok(found)
@@ -112,6 +103,25 @@ pub async fn check_server<H: Host>(
             strategy: strategy.name(),
         })
     }
+}
+
+/// Queries the server's version on `session`.
+pub(super) async fn server_version(
+    session: &mut impl Session,
+    dialect: Dialect,
+) -> Result<Version, ClaimError> {
+    let sql = match dialect {
+        Dialect::Postgres => "SHOW server_version",
+        Dialect::MySql | Dialect::MariaDb => "SELECT VERSION() AS version",
+        Dialect::Sqlite => "SELECT sqlite_version() AS version",
+    };
+    session.limit_next_request(REPLY_LIMIT);
+    let result = session.execute(sql, &[]).await;
+    let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
+    let text = result.scalar().and_then(Value::as_str).unwrap_or_default();
+    text.parse().map_err(|_| {
+        ClaimError::InvalidData(format!("`{text}` is not a valid server version").into())
+    })
 }
 
 #[cfg(test)]

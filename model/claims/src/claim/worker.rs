@@ -6,33 +6,27 @@ use std::future::Future;
 use std::time::Duration;
 
 use rowlock_model::Host;
-use tracing::{Instrument, debug, info, info_span};
+use tracing::{info, warn};
 
 use super::advisory::Advisory;
 use super::error::{ClaimError, Recovery};
+use super::handler::{AnyHandler, Handler};
 use super::lease::Lease;
 use super::row_lock::RowLock;
-use super::settle::{Job, Settlement};
 use super::shutdown::Shutdown;
+use super::trace::Redacted;
 
-/// Processes claimed jobs.
-pub trait Handler: Send + Sync {
-    /// Processes a job and returns its outcome, such as `Settlement::Ack` or `Settlement::Retry`.
-    /// May be called more than once for the same row.
-    fn handle(&self, job: &Job) -> impl Future<Output = Settlement> + Send;
-}
-
-/// A handler that does no work and returns this outcome for every job.
-impl Handler for Settlement {
-    async fn handle(&self, _job: &Job) -> Settlement {
-        *self
-    }
-}
+/// For how long a worker whose statements have worked accepts that the server calls them invalid. A
+/// migration can remove a table or a column in one transaction, and put it back in the next.
+const MIGRATION_MICROS: i64 = 60_000_000;
 
 /// Options for a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerOptions {
     /// The maximum number of rows per claim. Defaults to 1.
+    ///
+    /// With row locks, a [`TransactionalHandler`](super::TransactionalHandler) gets one row per claim,
+    /// because the jobs of a claim share a transaction, and one job's failure could undo the others.
     pub limit: u32,
     /// Acknowledges the jobs of a claim together, after the last handler has returned. A crash then
     /// repeats all of those handlers instead of one. The advisory strategy ignores this where each
@@ -163,15 +157,21 @@ pub trait JobQueue: Sync {
     /// Returns the host that the queue runs on.
     fn host(&self) -> &Self::Host;
 
+    /// Checks that the server supports the queue's strategy.
+    ///
+    /// # Errors
+    /// Same as [`check_server`](super::check_server).
+    fn check_server(&self) -> impl Future<Output = Result<(), ClaimError>> + Send;
+
     /// Claims rows once, runs the handler on them in order, and stores the outcome of each. Once
     /// shutdown is requested, the remaining rows are released without running the handler.
     ///
     /// # Errors
     /// Fails if the claim fails, or if storing an outcome fails with an error whose recovery is
     /// [`Recovery::GiveUp`]. Claimed rows are released.
-    fn round(
+    fn round<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<Self::Host, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> impl Future<Output = Result<RoundStats, ClaimError>> + Send;
@@ -185,9 +185,9 @@ pub trait JobQueue: Sync {
     ///
     /// # Errors
     /// Same as [`round`](Self::round). `progress` is updated after an error too.
-    fn rounds(
+    fn rounds<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<Self::Host, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
         progress: &mut Progress,
@@ -197,9 +197,9 @@ pub trait JobQueue: Sync {
 }
 
 /// Implements [`JobQueue::rounds`] with rounds that share nothing.
-pub(super) async fn separate_rounds(
-    queue: &(impl JobQueue + ?Sized),
-    handler: &impl Handler,
+pub(super) async fn separate_rounds<Q: JobQueue + ?Sized, K>(
+    queue: &Q,
+    handler: &impl AnyHandler<Q::Host, K>,
     options: &WorkerOptions,
     shutdown: &Shutdown,
     progress: &mut Progress,
@@ -223,27 +223,39 @@ pub(super) async fn separate_rounds(
 /// the finished jobs, and releases those that it has claimed but not started. With the lease and
 /// advisory strategies, a released job has used up an attempt. An idle worker returns immediately.
 ///
-/// Neither a handler nor a statement is interrupted. To limit the wait, drop the future after a
+/// Shutdown interrupts neither a handler nor a statement. To limit the wait, drop the future after a
 /// deadline: its jobs are then delivered again.
 ///
 /// # Errors
-/// Returns the first error whose recovery is [`Recovery::GiveUp`]. After any other error, such as a
-/// lost connection, the worker continues.
-pub async fn run_worker(
-    queue: &impl JobQueue,
-    handler: &impl Handler,
+/// Fails if the server is too old, and at the first error whose recovery is [`Recovery::GiveUp`].
+/// After any other error, such as a lost connection or a read-only server, the worker continues. Once
+/// its statements have worked, it also waits for a minute for a missing table or column to return.
+pub async fn run_worker<Q: JobQueue, K>(
+    queue: &Q,
+    handler: &impl AnyHandler<Q::Host, K>,
     options: &WorkerOptions,
     shutdown: &Shutdown,
 ) -> Result<WorkerStats, ClaimError> {
-    let mut progress = Progress::default();
     while !shutdown.is_requested() {
-        match queue
+        match queue.check_server().await {
+            Err(error @ ClaimError::ServerTooOld { .. }) => return Err(error),
+            Err(error) if error.recovery() != Recovery::GiveUp => {
+                warn!(error = %Redacted(&error), "the query for the server's version failed");
+                shutdown.sleep(queue.host(), options.poll_interval).await;
+            }
+            // A proxy may not know the server's version. If anything else is wrong, the claim fails.
+            _ => break,
+        }
+    }
+    let mut progress = Progress::default();
+    let mut patience = Patience::default();
+    while !shutdown.is_requested() {
+        let result = queue
             .rounds(handler, options, shutdown, &mut progress)
-            .await
-        {
-            Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-            _ if shutdown.is_requested() => {}
-            _ => shutdown.sleep(queue.host(), options.poll_interval).await,
+            .await;
+        patience.admit(result, progress.stats.settled, || queue.host().now_micros())?;
+        if !shutdown.is_requested() {
+            shutdown.sleep(queue.host(), options.poll_interval).await;
         }
     }
     let total = progress.stats;
@@ -254,15 +266,46 @@ pub async fn run_worker(
     Ok(total)
 }
 
-/// Runs the handler on a job, inside a `tracing` span that names the job.
-pub(super) async fn handle(handler: &impl Handler, job: &Job) -> Settlement {
-    let span = info_span!("handle", job = %job.id(), attempt = job.attempt());
-    let handled = async {
-        let settlement = handler.handle(job).await;
-        debug!(settlement = settlement.name(), "handled");
-        settlement
-    };
-    handled.instrument(span).await
+/// Decides which errors end a worker.
+#[derive(Debug, Default)]
+struct Patience {
+    has_worked: bool,
+    /// The number of jobs that the worker had settled at its previous pause.
+    settled: u64,
+    /// When the server began to call the worker's statements invalid.
+    invalid_since_micros: Option<i64>,
+}
+
+impl Patience {
+    /// Takes the result of the rounds between two pauses, after which the worker has settled
+    /// `settled` jobs in total. Returns the error if the worker must end.
+    fn admit(
+        &mut self,
+        result: Result<(), ClaimError>,
+        settled: u64,
+        now_micros: impl FnOnce() -> i64,
+    ) -> Result<(), ClaimError> {
+        if result.is_ok() || settled > self.settled {
+            *self = Patience {
+                has_worked: true,
+                settled,
+                invalid_since_micros: None,
+            };
+        }
+        match &result {
+            Err(ClaimError::Database(error)) if self.has_worked && error.is_invalid_sql() => {
+                let now = now_micros();
+                let since = *self.invalid_since_micros.get_or_insert(now);
+                if now.saturating_sub(since) < MIGRATION_MICROS {
+                    Ok(())
+                } else {
+                    result
+                }
+            }
+            Err(error) if error.recovery() == Recovery::GiveUp => result,
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Claims up to `limit` rows once and runs `handler` on them, with the default worker options and

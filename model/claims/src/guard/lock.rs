@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
 use tracing::{Instrument, debug, debug_span, warn};
@@ -11,8 +12,10 @@ use super::Secrets;
 use super::deadline::Deadline;
 use super::error::{Cause, GuardError};
 use super::key::Key;
+use crate::REPLY_LIMIT;
 
-const TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
+const PREPARE: &str =
+    "SELECT set_config('lock_timeout', $1, false), pg_is_in_recovery() AS standby";
 const LOCK: &str = "SELECT pg_advisory_lock($1)";
 const CHECK_OWNERSHIP: &str = "SELECT pg_backend_pid() AS pid, EXISTS (SELECT 1 FROM pg_locks \
      WHERE locktype = 'advisory' AND granted AND pid = pg_backend_pid() \
@@ -73,18 +76,20 @@ impl<S: Session> std::fmt::Debug for Guard<S> {
 }
 
 impl<S: Session> Guard<S> {
-    /// Opens a connection and acquires the lock for configuration `id` on it.
+    /// Opens a [dedicated](Host::connect_dedicated) connection and acquires the lock for
+    /// configuration `id` on it.
     ///
     /// # Errors
     /// Returns [`GuardError::Contention`] if the deadline passes, and [`GuardError::Unavailable`]
-    /// for any other failure. The connection is closed in both cases.
+    /// for any other failure, which includes a connection to a standby. The connection is closed in
+    /// both cases.
     pub async fn acquire<H: Host<Session = S>>(
         host: &H,
         id: &str,
         options: GuardOptions,
     ) -> Result<Guard<S>, GuardError> {
         host.name_step("connect");
-        match host.connect().await {
+        match host.connect_dedicated().await {
             Ok(session) => Guard::acquire_on(host, session, id, options).await,
             Err(error) => Err(GuardError::Unavailable(Cause::from_db_error(
                 &error,
@@ -231,7 +236,9 @@ impl<S: Session> Guard<S> {
             return None;
         }
         self.state = State::Retired;
-        self.session.take()
+        let mut session = self.session.take()?;
+        session.limit_next_request(REPLY_LIMIT);
+        Some(session)
     }
 
     fn not_held_cause(&self) -> Cause {
@@ -317,12 +324,17 @@ async fn acquire_lock<H: Host, S: Session>(
         options.deadline.millis()
     };
     host.name_step("deadline");
-    let millis = Value::from(millis.to_string().as_str());
-    session
-        .execute(TIMEOUT, &[millis])
-        .await
-        .map_err(unavailable)?;
+    let timeout = [Value::from(millis.to_string().as_str())];
+    session.limit_next_request(REPLY_LIMIT);
+    let prepared = session.execute(PREPARE, &timeout).await;
+    if prepared.map_err(unavailable)?.first("standby") == Some(&Value::Bool(true)) {
+        return Err(GuardError::Unavailable(Cause::fixed(
+            "the server is a standby, whose advisory locks exclude no writer on the primary; \
+             connect to the primary",
+        )));
+    }
     host.name_step("lock");
+    session.limit_next_request(Duration::from_millis(millis.into()) + REPLY_LIMIT);
     let locked = session.execute(LOCK, &[Value::Int(key.value())]).await;
     locked.map_err(|error| match (error.class, &*error.code) {
         // Require both the class and the code, so that only the server's own lock timeout counts as
@@ -334,6 +346,7 @@ async fn acquire_lock<H: Host, S: Session>(
     })?;
     host.name_step("prove");
     let text = ownership_check_sql(options.mutation);
+    session.limit_next_request(REPLY_LIMIT);
     let result = session
         .execute(&text, &ownership_check_args(key, options.mutation))
         .await;

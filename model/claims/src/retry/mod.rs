@@ -1,7 +1,7 @@
 //! A retry loop for transactions.
 //!
 //! A transaction that fails because of a conflict is run again from its first statement. The loop
-//! handles three things that hand-written loops often get wrong:
+//! handles four things that such loops often get wrong:
 //!
 //! * State left in memory by an earlier attempt: [`TransactionBody::reset`] runs before every
 //!   attempt.
@@ -12,6 +12,8 @@
 //!   treats such an attempt as failed even if the body reports success. For a lock wait timeout,
 //!   this requires [`RetryPolicy::retry_on_contention`].
 //! * A connection lost during `COMMIT`: the outcome is unknown, so the transaction is not retried.
+//! * A future that is dropped, for example by a timeout: the transaction is rolled back, so the
+//!   session can be used again.
 
 #[cfg(any(test, feature = "mutations"))]
 mod mutation;
@@ -28,6 +30,9 @@ use tracing::{Instrument, debug_span, info, warn};
 
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
+
+use crate::transaction::queue_rollback;
+use crate::watch::Watch;
 
 /// The code that runs between a transaction's begin and its commit.
 pub trait TransactionBody<S: Session>: Send {
@@ -189,6 +194,7 @@ pub struct TrackedSession<'a, S> {
     /// the error. Always `None` on PostgreSQL, which itself aborts the transaction after a failed
     /// statement.
     fatal: Option<DbError>,
+    watch: Watch,
     mutation: Option<Mutation>,
 }
 
@@ -198,6 +204,7 @@ impl<'a, S: Session> TrackedSession<'a, S> {
             session,
             cause: None,
             fatal: None,
+            watch: Watch::Open,
             mutation,
         }
     }
@@ -211,18 +218,11 @@ impl<'a, S: Session> TrackedSession<'a, S> {
             ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::Contention
         );
         let ignore_error = mutated!(self.mutation, Mutation::ContinueAfterError);
-        if lost && !ignore_error && self.dialect() != Dialect::Postgres {
+        if ignore_error {
+            self.watch = Watch::Open;
+        } else if lost && self.dialect() != Dialect::Postgres {
             self.fatal.get_or_insert_with(|| error.clone());
         }
-    }
-
-    /// Returns the error, such as a deadlock, after which MySQL or MariaDB rolled back the whole
-    /// transaction, if there was one. No further statement may be sent, because it would run
-    /// outside the transaction and be autocommitted.
-    fn rollback_error(&self) -> Option<DbError> {
-        let auto_rollback = matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb);
-        let lost = self.fatal.as_ref()?;
-        (auto_rollback && lost.class != ErrorClass::Contention).then(|| lost.clone())
     }
 }
 
@@ -232,10 +232,7 @@ impl<S: Session> Session for TrackedSession<'_, S> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        if let Some(error) = self.rollback_error() {
-            return Err(error);
-        }
-        let result = self.session.execute(sql, args).await;
+        let result = self.watch.execute(self.session, sql, args).await;
         if let Err(error) = &result {
             self.record_error(error);
         }
@@ -243,10 +240,7 @@ impl<S: Session> Session for TrackedSession<'_, S> {
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        if let Some(error) = self.rollback_error() {
-            return Err(error);
-        }
-        let result = self.session.batch_execute(sql).await;
+        let result = self.watch.batch_execute(self.session, sql).await;
         let error = match &result {
             Ok(batch) => batch.error.as_ref(),
             Err(error) => Some(error),
@@ -255,6 +249,10 @@ impl<S: Session> Session for TrackedSession<'_, S> {
             self.record_error(error);
         }
         result
+    }
+
+    fn limit_next_request(&mut self, limit: Duration) {
+        self.session.limit_next_request(limit);
     }
 
     /// Does nothing, because the retry loop owns the session.
@@ -313,8 +311,8 @@ enum AttemptError<R> {
     Application(R),
     /// The error that failed the attempt. The transaction is not committed.
     Error(DbError),
-    /// The body ignored a failed statement and reported success, so the server answered `COMMIT`
-    /// with a rollback. Holds the error of that statement.
+    /// The body ignored a failed statement and reported success, but the server has rolled the
+    /// transaction back. Holds the error of that statement.
     RolledBack(DbError),
     Ambiguous(DbError),
 }
@@ -324,7 +322,8 @@ enum AttemptError<R> {
 /// the commit is replaced with a new one.
 ///
 /// # Errors
-/// See [`TransactionError`]. No transaction is left open on the session.
+/// See [`TransactionError`]. No transaction is left open on the session, also if this future is
+/// dropped.
 pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
     host: &H,
     session: &mut H::Session,
@@ -335,8 +334,14 @@ pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
     let mut attempt = 1;
     loop {
         let span = debug_span!("transaction", attempt);
-        let outcome = run_once(session, policy, isolation, work).instrument(span);
-        let (last, gives_up) = match outcome.await {
+        let guard = RollbackOnDrop {
+            session: &mut *session,
+            is_armed: !mutated!(policy.mutation, Mutation::NoRollbackOnDrop),
+        };
+        let outcome = run_once(guard.session, policy, isolation, work);
+        let outcome = outcome.instrument(span).await;
+        guard.disarm();
+        let (last, gives_up) = match outcome {
             Ok(output) => return Ok(output),
             Err(AttemptError::Application(app_error)) => {
                 return Err(TransactionError::Application(app_error));
@@ -379,6 +384,26 @@ pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
     }
 }
 
+/// Rolls back an attempt whose future is dropped, or whose body panics.
+struct RollbackOnDrop<'s, S: Session> {
+    session: &'s mut S,
+    is_armed: bool,
+}
+
+impl<S: Session> RollbackOnDrop<'_, S> {
+    fn disarm(mut self) {
+        self.is_armed = false;
+    }
+}
+
+impl<S: Session> Drop for RollbackOnDrop<'_, S> {
+    fn drop(&mut self) {
+        if self.is_armed {
+            queue_rollback(self.session);
+        }
+    }
+}
+
 /// Runs one attempt, ending with a commit or a rollback.
 async fn run_once<S: Session, W: TransactionBody<S>>(
     session: &mut S,
@@ -392,12 +417,19 @@ async fn run_once<S: Session, W: TransactionBody<S>>(
     let mut tracked = TrackedSession::new(session, policy.mutation);
     let result = work.run(&mut tracked).await;
     let TrackedSession {
-        cause, fatal: lost, ..
+        cause,
+        fatal: lost,
+        mut watch,
+        ..
     } = tracked;
     let failed = match (result, lost) {
         (Err(BodyError::Application(app_error)), _) => AttemptError::Application(app_error),
         (_, Some(lost)) if policy.should_retry(lost.class) => AttemptError::Error(lost),
-        (Ok(output), _) => return commit(session, policy, cause).await.map(|()| output),
+        (Ok(output), _) => match watch.confirm(session).await {
+            Ok(()) => return commit(session, policy, cause).await.map(|()| output),
+            Err(error) if error.class == ErrorClass::ConnectionLost => AttemptError::Error(error),
+            Err(error) => AttemptError::RolledBack(error),
+        },
         (Err(BodyError::Database(error)), _) => AttemptError::Error(match error.class {
             ErrorClass::TransactionAborted => cause.unwrap_or(error),
             _ => error,

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use futures_util::TryStreamExt;
 use futures_util::stream::BoxStream;
 use rowlock_model::{
-    BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value, sql_text,
+    BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, TransactionStatus, Value,
+    sql_text,
 };
 use sqlx::error::{BoxDynError, DatabaseError};
 use sqlx::{Column as _, Database, Either, Row as _, TypeInfo, ValueRef};
 
+use super::lend;
 use super::script::Script;
 use super::state::SessionState;
+use crate::claim::POOL_CLOSED;
 
 /// A sqlx database that the library supports: `Postgres`, `MySql` or `Sqlite`. This trait is sealed.
 pub trait Driver: sealed::Driver {}
@@ -29,12 +32,29 @@ pub(super) mod sealed {
     pub trait Driver: Database {
         const DIALECT: Dialect;
 
-        /// Sends a prepared statement, or plain text if `args` is `None`.
+        /// Sends a prepared statement, or plain text if `args` is `None`. Unless `is_named` is set,
+        /// PostgreSQL does not keep the statement.
         fn send<'c>(
             connection: &'c mut Self::Connection,
             sql: &str,
             args: Option<&[Value]>,
+            is_named: bool,
         ) -> Result<Response<'c, Self>, DbError>;
+
+        /// Returns whether the connections of `pool` close the named statements that they prepare.
+        fn closes_statements(_pool: &sqlx::Pool<Self>) -> bool {
+            true
+        }
+
+        /// Like [`closes_statements`](Self::closes_statements), but may wrongly return false.
+        fn is_known_to_close_statements(_connection: &Self::Connection) -> bool {
+            true
+        }
+
+        /// Implements [`Host::database_identity`](rowlock_model::Host::database_identity).
+        fn database_identity(_pool: &sqlx::Pool<Self>) -> Option<Arc<str>> {
+            None
+        }
 
         fn rows_affected(summary: &Self::QueryResult) -> u64;
 
@@ -58,6 +78,7 @@ pub(super) fn convert_error<DB: Driver>(error: sqlx::Error) -> DbError {
             "08001",
             "invalid connection options; check the database URL and the TLS settings of the pool",
         ),
+        sqlx::Error::PoolClosed => DbError::new(POOL_CLOSED.0, POOL_CLOSED.1, "the pool is closed"),
         // The number of arguments is wrong. Do not report this as a lost connection, which callers
         // would retry in vain.
         sqlx::Error::Protocol(message) if message.contains("parameters were provided") => {
@@ -78,11 +99,35 @@ pub(super) async fn execute<DB: Driver>(
         let message = "cannot execute multiple statements; use `batch_execute`";
         return Err(DbError::new(ErrorClass::Invalid, "42601", message));
     }
+    if state.is_lent
+        && let Some(ended) = lend::end_transaction::<DB>(connection, state, script).await
+    {
+        return ended;
+    }
     // Not every statement can be prepared, so one without arguments is sent as text. The exception
     // is a claim, which a worker repeats so often that planning it each time is a large cost.
-    let is_claim = script.commands.iter().any(|command| command.is_claim);
+    let is_named = state.names_statements();
+    let is_claim = is_named && script.commands.iter().any(|command| command.is_claim);
     let args = (is_claim || !args.is_empty()).then_some(args);
-    let mut batch = run::<DB>(connection, state, script, args).await?;
+    if is_named || args.is_none() || state.transaction != TransactionStatus::Idle {
+        return single_result(run::<DB>(connection, state, script, args).await?);
+    }
+    // sqlx prepares and executes in two requests. Outside a transaction, a pooler could send them to
+    // different server connections, where the unnamed statement is that of another client.
+    let dialect = state.dialect;
+    single_result(run::<DB>(connection, state, &Script::new("BEGIN", dialect), None).await?)?;
+    let result = run::<DB>(connection, state, script, args)
+        .await
+        .and_then(single_result);
+    let end = Script::new(if result.is_ok() { "COMMIT" } else { "ROLLBACK" }, dialect);
+    let ended = run::<DB>(connection, state, &end, None)
+        .await
+        .and_then(single_result);
+    result.and_then(|result| ended.map(|_| result))
+}
+
+/// Returns the result of a request that had one statement.
+fn single_result(mut batch: BatchResult) -> Result<QueryResult, DbError> {
     match batch.error {
         Some(error) => Err(error),
         None => {
@@ -104,7 +149,7 @@ pub(super) async fn run<DB: Driver>(
         return Err(DbError::connection_lost("the connection was lost"));
     }
     let statements = &script.commands;
-    let mut response = DB::send(connection, &script.sql, args)?;
+    let mut response = DB::send(connection, &script.sql, args, state.names_statements())?;
     for statement in statements {
         state.record_sent(statement);
     }
@@ -148,11 +193,8 @@ pub(super) async fn run<DB: Driver>(
                 });
             }
             Err(error) => {
-                let from_server = matches!(error, sqlx::Error::Database(_));
-                let error = convert_error::<DB>(error);
-                state.record_error(&error);
-                if !from_server || error.class == ErrorClass::ConnectionLost {
-                    state.is_broken = true;
+                let error = record_failure::<DB>(state, error);
+                if state.is_broken {
                     return Err(error);
                 }
                 batch.error = Some(error);
@@ -162,6 +204,15 @@ pub(super) async fn run<DB: Driver>(
     }
     batch.status = state.transaction;
     Ok(batch)
+}
+
+/// Converts the error of a request, and updates `state`.
+pub(super) fn record_failure<DB: Driver>(state: &mut SessionState, error: sqlx::Error) -> DbError {
+    let from_server = matches!(error, sqlx::Error::Database(_));
+    let error = convert_error::<DB>(error);
+    state.record_error(&error);
+    state.is_broken |= !from_server || error.class == ErrorClass::ConnectionLost;
+    error
 }
 
 fn columns<DB: Driver>(row: &DB::Row) -> Arc<[Column]> {

@@ -28,6 +28,12 @@
 //! and only if it has no open transaction or changed session state. Dropping the session closes the
 //! connection, as it does in the simulator.
 //!
+//! # Prepared statements
+//!
+//! On PostgreSQL, statements are prepared under a name and cached. They are sent without a name if the
+//! pool's `statement_cache_capacity` is 0, and once the server has lost one, as happens behind a pooler
+//! that does not track them. Each such statement then runs in a transaction.
+//!
 //! # Differences from the simulator
 //!
 //! * An empty result has no columns, no result has notices, and the names of types are sqlx's.
@@ -39,6 +45,7 @@
 #[cfg(any(feature = "mysql", feature = "sqlite"))]
 mod arguments;
 mod driver;
+mod lend;
 #[cfg(feature = "mysql")]
 mod mysql;
 #[cfg(feature = "postgres")]
@@ -48,19 +55,24 @@ mod session;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod state;
+mod transaction;
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rowlock_model::{DbError, Dialect, Elapsed, Host, Session, Task, Value};
-use sqlx::Transaction;
+use sqlx::pool::PoolConnection;
+use tokio::sync::Semaphore;
 
-use crate::claim::{ClaimError, HostPool, LeaseDelivery, Pool, Settlement};
+use crate::claim::{HostPool, Pool};
 use script::ScriptCache;
+use session::Connection;
 
 pub use driver::Driver;
-pub use session::{SqlxSession, TransactionSession};
+pub use session::SqlxSession;
+pub use transaction::TransactionSession;
 
 /// A [`Host`] that takes its connections from a sqlx pool, and its tasks and timers from Tokio.
 #[derive(Debug)]
@@ -69,6 +81,10 @@ pub struct SqlxHost<DB: Driver> {
     name: Arc<str>,
     dialect: Dialect,
     scripts: ScriptCache,
+    /// Whether PostgreSQL's prepared statements have names.
+    names_statements: Arc<AtomicBool>,
+    /// The permits for dedicated connections.
+    dedicated: Arc<Semaphore>,
 }
 
 impl<DB: Driver> Clone for SqlxHost<DB> {
@@ -78,6 +94,8 @@ impl<DB: Driver> Clone for SqlxHost<DB> {
             name: Arc::clone(&self.name),
             dialect: self.dialect,
             scripts: self.scripts.clone(),
+            names_statements: Arc::clone(&self.names_statements),
+            dedicated: Arc::clone(&self.dedicated),
         }
     }
 }
@@ -90,7 +108,10 @@ impl<DB: Driver> SqlxHost<DB> {
     /// Fails only for a `MySqlPool`, if the query that distinguishes MySQL from MariaDB fails, for
     /// example because no connection can be opened.
     pub async fn new(name: impl Into<Arc<str>>, pool: sqlx::Pool<DB>) -> Result<Self, DbError> {
+        let max = pool.options().get_max_connections() as usize;
         let mut host = SqlxHost {
+            names_statements: Arc::new(DB::closes_statements(&pool).into()),
+            dedicated: Arc::new(Semaphore::new(max.min(Semaphore::MAX_PERMITS))),
             pool,
             name: name.into(),
             dialect: DB::DIALECT,
@@ -98,6 +119,7 @@ impl<DB: Driver> SqlxHost<DB> {
         };
         if host.dialect == Dialect::MySql {
             let mut session = host.connect().await?;
+            session.limit_next_request(crate::REPLY_LIMIT);
             let result = session.execute("SELECT VERSION()", &[]).await?;
             session.release();
             let version = result.scalar().and_then(Value::as_str);
@@ -125,6 +147,13 @@ impl<DB: Driver> SqlxHost<DB> {
         Pool::with_host_pool(self.clone(), max, Some(host_pool))
     }
 
+    async fn acquire(&self) -> Result<PoolConnection<DB>, DbError> {
+        // This future is large, and an unoptimized build copies it into the frame of every caller,
+        // which can overflow the stack.
+        let connection = Box::pin(self.pool.acquire()).await;
+        connection.map_err(driver::convert_error::<DB>)
+    }
+
     /// Returns whether every connection that the sqlx pool may open is in use, so that acquiring
     /// one would wait. sqlx's `try_acquire` cannot be used instead of this check, because it
     /// neither opens a new connection nor tests an idle one.
@@ -138,15 +167,29 @@ impl<DB: Driver> Host for SqlxHost<DB> {
     type Task<T: Send + 'static> = TokioTask<T>;
 
     async fn connect(&self) -> Result<SqlxSession<DB>, DbError> {
-        // This future is large, and an unoptimized build copies it into the frame of every caller,
-        // which can overflow the stack.
-        let connection = Box::pin(self.pool.acquire()).await;
-        let connection = connection.map_err(driver::convert_error::<DB>)?;
         Ok(SqlxSession::new(
-            connection,
-            self.dialect,
-            self.scripts.clone(),
+            Connection::Pooled(self.acquire().await?),
+            self,
         ))
+    }
+
+    /// Takes a connection out of the pool for good, so that the pool can open another. A host has at
+    /// most as many of these as the pool's `max_connections`, and waits for its `acquire_timeout`.
+    async fn connect_dedicated(&self) -> Result<SqlxSession<DB>, DbError> {
+        let permit = Arc::clone(&self.dedicated).acquire_owned();
+        let timeout = self.pool.options().get_acquire_timeout();
+        let Ok(Ok(permit)) = tokio::time::timeout(timeout, permit).await else {
+            return Err(driver::convert_error::<DB>(sqlx::Error::PoolTimedOut));
+        };
+        let connection = self.acquire().await?.detach();
+        Ok(SqlxSession::new(
+            Connection::Detached(connection, permit),
+            self,
+        ))
+    }
+
+    fn database_identity(&self) -> Option<Arc<str>> {
+        DB::database_identity(&self.pool)
     }
 
     #[expect(clippy::disallowed_methods, reason = "this host is not simulated")]
@@ -204,21 +247,5 @@ impl<T: Send + 'static> Task<T> for TokioTask<T> {
 
     fn abort(&self) {
         self.0.abort();
-    }
-}
-
-impl<DB: Driver> LeaseDelivery<SqlxHost<DB>> {
-    /// Acknowledges the job (marks it as done) in your sqlx transaction, so that your writes and
-    /// the acknowledgment commit together. This calls [`settle_in`](Self::settle_in) with a
-    /// [`TransactionSession`], so it sends the same statement as the code that is model-checked.
-    ///
-    /// # Errors
-    /// Returns [`ClaimError::LeaseLost`] if another worker has taken the job over. **Roll back on
-    /// any error**, for example by dropping the transaction.
-    pub async fn ack_in(&mut self, tx: &mut Transaction<'_, DB>) -> Result<(), ClaimError> {
-        // `DB::DIALECT` is MySQL even on MariaDB. That does not matter here, because the queue has
-        // already generated its SQL.
-        let mut session = TransactionSession::new(tx, DB::DIALECT);
-        self.settle_in(&mut session, Settlement::Ack).await
     }
 }

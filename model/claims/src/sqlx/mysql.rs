@@ -20,6 +20,7 @@ impl Driver for MySql {
         connection: &'c mut MySqlConnection,
         sql: &str,
         args: Option<&[Value]>,
+        _is_named: bool,
     ) -> Result<Response<'c, Self>, DbError> {
         let mut arguments = MySqlArguments::default();
         for value in args.unwrap_or_default() {

@@ -11,7 +11,9 @@ use sqlx::postgres::{
     PgArgumentBuffer, PgArguments, PgConnection, PgDatabaseError, PgQueryResult, PgRow, PgTypeInfo,
     PgTypeKind, PgValueFormat, PgValueRef, Postgres,
 };
-use sqlx::{Arguments, AssertSqlSafe, Executor, Row, TypeInfo, ValueRef};
+use sqlx::{
+    Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor, Row, TypeInfo, ValueRef,
+};
 
 use super::driver::sealed::{Driver, Response};
 
@@ -22,6 +24,7 @@ impl Driver for Postgres {
         connection: &'c mut PgConnection,
         sql: &str,
         args: Option<&[Value]>,
+        is_named: bool,
     ) -> Result<Response<'c, Self>, DbError> {
         let Some(args) = args else {
             return Ok(connection.fetch_many(AssertSqlSafe(sql.to_owned())));
@@ -36,7 +39,23 @@ impl Driver for Postgres {
         // types in an SQL comment gives each combination of types its own cache entry.
         let types: Vec<u32> = args.iter().map(encode::oid).collect();
         let sql = AssertSqlSafe(format!("{sql}\n/* {types:?} */"));
-        Ok(connection.fetch_many((sql, Some(arguments))))
+        Ok(connection.fetch_many(sqlx::query_with(sql, arguments).persistent(is_named)))
+    }
+
+    /// sqlx closes a named statement only when it leaves the cache, so without a cache it never does.
+    fn closes_statements(pool: &sqlx::Pool<Postgres>) -> bool {
+        // Only the URL shows the cache's capacity. sqlx does not escape the user and the host in it.
+        let options = (*pool.connect_options())
+            .clone()
+            .username("user")
+            .host("host");
+        let url = options.to_url_lossy();
+        let mut parameters = url.query_pairs();
+        !parameters.any(|(name, value)| name == "statement-cache-capacity" && value == "0")
+    }
+
+    fn is_known_to_close_statements(connection: &PgConnection) -> bool {
+        connection.cached_statements_size() > 0
     }
 
     fn rows_affected(summary: &PgQueryResult) -> u64 {
@@ -65,6 +84,11 @@ impl Driver for Postgres {
         let mut converted = DbError::postgres(&error.code().unwrap_or_default(), error.message());
         let fields = error.try_downcast_ref::<PgDatabaseError>();
         converted.detail = fields.and_then(PgDatabaseError::detail).map(Into::into);
+        // A migration has changed the result type of a prepared statement. The statement itself is
+        // valid, although the code says otherwise, and the message depends on the server's language.
+        if fields.and_then(PgDatabaseError::routine) == Some("RevalidateCachedQuery") {
+            converted.class = ErrorClass::Other;
+        }
         converted.constraint = error.constraint().map(Into::into);
         converted
     }

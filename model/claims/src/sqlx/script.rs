@@ -3,9 +3,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use rowlock_codec::command::{command_tag, has_command, leading_tokens, tokens};
-use rowlock_model::{Dialect, sql_text};
+use rowlock_model::{DbError, Dialect, sql_text};
 
 use crate::sync::Lock;
 
@@ -22,11 +24,16 @@ const SESSION_LOCKS: [&str; 5] = [
 const MAX_CACHED_SCRIPTS: usize = 256;
 const MAX_CACHED_SCRIPT_BYTES: usize = 16 * 1024;
 
+/// How often the time limit of a request can double.
+const MAX_DOUBLINGS: u32 = 6;
+
 /// The text of a request, and its statements.
 #[derive(Debug)]
 pub(super) struct Script {
     pub(super) sql: Arc<str>,
     pub(super) commands: Vec<Command>,
+    /// How often in a row this request has got no reply in time.
+    timeouts: AtomicU32,
 }
 
 impl Script {
@@ -38,7 +45,31 @@ impl Script {
         Script {
             sql: sql.into(),
             commands: commands.collect(),
+            timeouts: AtomicU32::new(0),
         }
+    }
+
+    /// Awaits `request`, which sends this script, and gives up if there is a `limit` and it passes.
+    ///
+    /// A server that is only slow, or that waits for a migration's lock, looks like one that has
+    /// vanished. The limit therefore doubles with each timeout in a row. A slow statement then
+    /// succeeds in the end, and abandoned ones do not pile up on the server.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Option<Duration>,
+        request: impl Future<Output = T>,
+    ) -> Result<T, DbError> {
+        let Some(limit) = limit else {
+            return Ok(request.await);
+        };
+        let timeouts = self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS);
+        let limit = limit.saturating_mul(1 << timeouts);
+        let result = tokio::time::timeout(limit, request).await;
+        let timeouts = if result.is_ok() { 0 } else { timeouts + 1 };
+        self.timeouts.store(timeouts, Ordering::Relaxed);
+        result.map_err(|_| {
+            DbError::connection_lost(format!("the server has not answered within {limit:?}"))
+        })
     }
 }
 

@@ -1,47 +1,72 @@
-//! Sessions on a pooled connection and on a borrowed transaction.
+//! The session on a connection of a sqlx pool.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rowlock_model::{
     BatchResult, DbError, Dialect, QueryResult, Session, TransactionStatus, Value,
 };
-use sqlx::Transaction;
+use sqlx::Connection as _;
 use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
 
 use super::driver::{self, Driver, convert_error};
 use super::script::{Script, ScriptCache};
 use super::state::SessionState;
-use crate::transaction::reject_transaction_control;
+use super::{SqlxHost, lend};
+use crate::REPLY_LIMIT;
+use crate::claim::SET_MARK;
+
+/// A connection that the sqlx pool has opened.
+pub(super) enum Connection<DB: Driver> {
+    Pooled(PoolConnection<DB>),
+    /// A connection that no longer belongs to the pool, with the permit that limits their number.
+    Detached(DB::Connection, OwnedSemaphorePermit),
+}
+
+impl<DB: Driver> std::fmt::Debug for Connection<DB> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Connection")
+    }
+}
 
 /// A connection checked out of the sqlx pool, with its tracked state. Dropping this closes the
 /// connection, unless it has been removed from `connection`, as `return_to_pool` does.
 #[derive(Debug)]
 struct Checkout<DB: Driver> {
-    connection: Option<PoolConnection<DB>>,
+    connection: Option<Connection<DB>>,
     state: SessionState,
 }
 
 impl<DB: Driver> Checkout<DB> {
     fn parts(&mut self) -> (&mut DB::Connection, &mut SessionState) {
         let connection = self.connection.as_mut();
-        let connection = connection.expect("the connection is present until it is given up");
+        let connection = match connection.expect("the connection is present until it is given up") {
+            Connection::Pooled(connection) => &mut **connection,
+            Connection::Detached(connection, _) => connection,
+        };
         (connection, &mut self.state)
     }
 
-    fn return_to_pool(mut self) {
-        self.connection = None;
+    /// The pool first pings the connection, and would wait forever if the server has vanished.
+    async fn return_to_pool(mut self) {
+        if let Some(Connection::Pooled(mut connection)) = self.connection.take() {
+            let returned = connection.return_to_pool();
+            let _ = tokio::time::timeout(REPLY_LIMIT, returned).await;
+        }
     }
 }
 
 impl<DB: Driver> Drop for Checkout<DB> {
     fn drop(&mut self) {
-        if let Some(connection) = &mut self.connection {
+        if let Some(Connection::Pooled(connection)) = &mut self.connection {
             connection.close_on_drop();
         }
     }
@@ -88,8 +113,8 @@ impl<DB: Driver> Owner<DB> {
     }
 }
 
-/// The connection after a request and the request's result, or `None` if the session is closed.
-type Completion<DB, T> = Option<(Checkout<DB>, T)>;
+/// The connection after a request, unless it is closed, and the request's result.
+type Completion<DB, T> = (Option<Checkout<DB>>, T);
 
 /// A request in progress. It runs in the task of its caller, which is cheaper than a task of its
 /// own, and moves to a new task only if it is dropped before it has finished.
@@ -100,22 +125,20 @@ struct Request<'s, DB: Driver, T: 'static> {
 }
 
 impl<DB: Driver, T> Future for Request<'_, DB, T> {
-    type Output = Option<T>;
+    type Output = T;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         // Take the future, so that a panic in it closes the connection and does not spawn it.
         let mut future = self
             .unfinished
             .take()
             .expect("the request has not finished");
-        let Poll::Ready(completion) = future.poll_unpin(context) else {
+        let Poll::Ready((checkout, result)) = future.poll_unpin(context) else {
             self.unfinished = Some(future);
             return Poll::Pending;
         };
-        Poll::Ready(completion.map(|(checkout, result)| {
-            *self.owner = Owner::Session(checkout);
-            result
-        }))
+        *self.owner = checkout.map_or(Owner::Nobody, Owner::Session);
+        Poll::Ready(result)
     }
 }
 
@@ -124,7 +147,7 @@ impl<DB: Driver, T> Drop for Request<'_, DB, T> {
         if let Some(future) = self.unfinished.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            let task = future.map(|completion| completion.map(|(checkout, _)| checkout));
+            let task = future.map(|(checkout, _)| checkout);
             *self.owner = Owner::Task(RequestTask(runtime.spawn(task.in_current_span())));
         }
     }
@@ -134,28 +157,47 @@ impl<DB: Driver, T> Drop for Request<'_, DB, T> {
 ///
 /// If the future of a request is dropped, a Tokio task finishes the request, so the statement is not
 /// canceled and the driver is not interrupted. Dropping the session closes the connection. To return
-/// it to the pool, call [`release`](Self::release).
+/// it to the pool, call [`release`](Self::release). A lost connection gives up its place in the pool at
+/// once, without waiting for the session to be dropped.
 #[derive(Debug)]
 pub struct SqlxSession<DB: Driver> {
     dialect: Dialect,
     owner: Owner<DB>,
     scripts: ScriptCache,
+    /// How long the next request may wait for its reply.
+    limit: Option<Duration>,
 }
 
 impl<DB: Driver> SqlxSession<DB> {
-    pub(super) fn new(
-        connection: PoolConnection<DB>,
-        dialect: Dialect,
-        scripts: ScriptCache,
-    ) -> Self {
+    pub(super) fn new(connection: Connection<DB>, host: &SqlxHost<DB>) -> Self {
+        let names_statements = Arc::clone(&host.names_statements);
         let owner = Owner::Session(Checkout {
             connection: Some(connection),
-            state: SessionState::new(dialect, TransactionStatus::Idle),
+            state: SessionState::new(host.dialect, TransactionStatus::Idle, names_statements),
         });
         SqlxSession {
-            dialect,
+            dialect: host.dialect,
             owner,
-            scripts,
+            scripts: host.scripts.clone(),
+            limit: None,
+        }
+    }
+
+    /// Returns sqlx's connection, after [marking](lend::mark) the open transaction if `needs_mark`.
+    pub(super) async fn lend(&mut self, needs_mark: bool) -> Result<&mut DB::Connection, DbError> {
+        if needs_mark {
+            self.limit_next_request(REPLY_LIMIT);
+            let script = self.scripts.get(SET_MARK, self.dialect);
+            self.request(script, |connection, state, _| {
+                lend::mark::<DB>(connection, state).boxed()
+            })
+            .await?;
+        }
+        let checkout = self.owner.take_when_idle().await;
+        self.owner = checkout.map_or(Owner::Nobody, Owner::Session);
+        match &mut self.owner {
+            Owner::Session(checkout) => Ok(checkout.parts().0),
+            _ => Err(closed()),
         }
     }
 
@@ -182,40 +224,65 @@ impl<DB: Driver> SqlxSession<DB> {
         if !checkout.state.is_clean() {
             return;
         }
-        if !checkout.state.may_hold_locks {
-            return checkout.return_to_pool();
-        }
         let unlock = match self.dialect {
             Dialect::Postgres => "SELECT pg_advisory_unlock_all()",
             _ => "SELECT RELEASE_ALL_LOCKS()",
         };
-        let unlock = self.scripts.get(unlock, self.dialect);
+        let unlock = checkout
+            .state
+            .may_hold_locks
+            .then(|| self.scripts.get(unlock, self.dialect));
         tokio::spawn(async move {
-            let (connection, state) = checkout.parts();
-            let unlocked = driver::execute::<DB>(connection, state, &unlock, &[]).await;
-            if unlocked.is_ok() {
-                checkout.return_to_pool();
+            if let Some(unlock) = unlock {
+                let (connection, state) = checkout.parts();
+                let unlocked = driver::execute::<DB>(connection, state, &unlock, &[]);
+                if !matches!(unlock.within(Some(REPLY_LIMIT), unlocked).await, Ok(Ok(_))) {
+                    return;
+                }
             }
+            checkout.return_to_pool().await;
         });
     }
 
-    /// Calls `run` with the connection after all earlier requests have finished, and waits for its
+    /// Calls `run` to send `script` after all earlier requests have finished, and waits for its
     /// result. Once this future has been polled, the request continues even if the future is dropped.
-    async fn request<T: Send + 'static>(
+    async fn request<T: Send + 'static, F>(
         &mut self,
-        run: impl FnOnce(&mut Checkout<DB>) -> BoxFuture<'_, Result<T, DbError>> + Send + 'static,
-    ) -> Result<T, DbError> {
+        script: Arc<Script>,
+        run: F,
+    ) -> Result<T, DbError>
+    where
+        F: for<'c> FnOnce(
+                &'c mut DB::Connection,
+                &'c mut SessionState,
+                &'c Script,
+            ) -> BoxFuture<'c, Result<T, DbError>>
+            + Send
+            + 'static,
+    {
         let mut previous = self.owner.take();
+        let limit = self.limit.take();
         let future = async move {
-            let mut checkout = previous.take_when_idle().await?;
-            let result = run(&mut checkout).await;
-            Some((checkout, result))
+            let script = &*script;
+            let exchange = async move {
+                let Some(mut checkout) = previous.take_when_idle().await else {
+                    return (None, Err(closed()));
+                };
+                let (connection, state) = checkout.parts();
+                let result = run(connection, state, script).await;
+                (
+                    Some(checkout).filter(|checkout| !checkout.state.is_broken),
+                    result,
+                )
+            };
+            let completion = script.within(limit, exchange).await;
+            completion.unwrap_or_else(|timeout| (None, Err(timeout)))
         };
         let request = Request {
             owner: &mut self.owner,
             unfinished: Some(future.boxed()),
         };
-        request.await.unwrap_or_else(|| Err(closed()))
+        request.await
     }
 }
 
@@ -231,77 +298,39 @@ impl<DB: Driver> Session for SqlxSession<DB> {
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         let script = self.scripts.get(sql, self.dialect);
         let args = args.to_vec();
-        self.request(move |checkout| {
-            let (connection, state) = checkout.parts();
-            async move { driver::execute::<DB>(connection, state, &script, &args).await }.boxed()
+        self.request(script, move |connection, state, script| {
+            async move { driver::execute::<DB>(connection, state, script, &args).await }.boxed()
         })
         .await
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let script = self.scripts.get(sql, self.dialect);
-        self.request(move |checkout| {
-            let (connection, state) = checkout.parts();
-            async move { driver::run::<DB>(connection, state, &script, None).await }.boxed()
+        self.request(script, |connection, state, script| {
+            driver::run::<DB>(connection, state, script, None).boxed()
         })
         .await
     }
 
+    fn limit_next_request(&mut self, limit: Duration) {
+        // SQLite cannot vanish, and has its own limit on waits for a lock.
+        self.limit = (self.dialect != Dialect::Sqlite).then_some(limit);
+    }
+
     async fn close(mut self) -> Result<(), DbError> {
         let checkout = self.owner.take_when_idle().await;
-        let connection = checkout
-            .filter(|checkout| !checkout.state.is_broken)
-            .and_then(|mut checkout| checkout.connection.take());
-        match connection.ok_or_else(closed)?.close().await {
+        let connection = checkout.and_then(|mut checkout| checkout.connection.take());
+        let closing = match connection.ok_or_else(closed)? {
+            Connection::Pooled(connection) => connection.close().boxed(),
+            Connection::Detached(connection, permit) => {
+                connection.close().inspect(|_| drop(permit)).boxed()
+            }
+        };
+        match tokio::time::timeout(REPLY_LIMIT, closing).await {
             // The server may hang up before the client has sent TLS's closing message.
-            Ok(()) | Err(sqlx::Error::Io(_)) => Ok(()),
-            Err(error) => Err(convert_error::<DB>(error)),
+            Ok(Ok(()) | Err(sqlx::Error::Io(_))) => Ok(()),
+            Ok(Err(error)) => Err(convert_error::<DB>(error)),
+            Err(_) => Err(closed()),
         }
-    }
-}
-
-/// A [`Session`] that borrows a sqlx transaction, so that code written against the trait can take
-/// part in it.
-///
-/// The transaction stays yours to commit or roll back, and statements that would begin or end one
-/// are rejected. Dropping a future of this session is like dropping one of sqlx's own: the statement
-/// may or may not run, so roll back afterward.
-#[derive(Debug)]
-pub struct TransactionSession<'t, DB: Driver> {
-    connection: &'t mut DB::Connection,
-    state: SessionState,
-}
-
-impl<'t, DB: Driver> TransactionSession<'t, DB> {
-    /// Creates a session that runs its statements in `tx`. Pass the value of
-    /// [`SqlxHost::dialect`](super::SqlxHost::dialect) as `dialect`.
-    pub fn new(tx: &'t mut Transaction<'_, DB>, dialect: Dialect) -> Self {
-        TransactionSession {
-            connection: tx,
-            state: SessionState::new(dialect, TransactionStatus::InTransaction),
-        }
-    }
-}
-
-impl<DB: Driver> Session for TransactionSession<'_, DB> {
-    fn dialect(&self) -> Dialect {
-        self.state.dialect
-    }
-
-    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        reject_transaction_control(sql, self.dialect())?;
-        let script = Script::new(sql, self.dialect());
-        driver::execute::<DB>(self.connection, &mut self.state, &script, args).await
-    }
-
-    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        reject_transaction_control(sql, self.dialect())?;
-        let script = Script::new(sql, self.dialect());
-        driver::run::<DB>(self.connection, &mut self.state, &script, None).await
-    }
-
-    /// Does nothing, because the connection is borrowed.
-    async fn close(self) -> Result<(), DbError> {
-        Ok(())
     }
 }

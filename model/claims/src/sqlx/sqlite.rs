@@ -1,5 +1,7 @@
 //! The SQLite driver.
 
+use std::sync::Arc;
+
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
 use sqlx::error::{BoxDynError, DatabaseError};
 use sqlx::sqlite::{
@@ -16,6 +18,7 @@ impl Driver for Sqlite {
         connection: &'c mut SqliteConnection,
         sql: &str,
         args: Option<&[Value]>,
+        _is_named: bool,
     ) -> Result<Response<'c, Self>, DbError> {
         let mut arguments = SqliteArguments::default();
         for value in args.unwrap_or_default() {
@@ -24,6 +27,17 @@ impl Driver for Sqlite {
         }
         let sql = AssertSqlSafe(sql.to_owned());
         Ok(connection.fetch_many((sql, args.map(|_| arguments))))
+    }
+
+    fn database_identity(pool: &sqlx::Pool<Sqlite>) -> Option<Arc<str>> {
+        let options = pool.connect_options();
+        let path = options.get_filename();
+        // A file that does not exist yet cannot be resolved.
+        let path = path
+            .canonicalize()
+            .or_else(|_| std::path::absolute(path))
+            .ok()?;
+        Some(path.to_string_lossy().into())
     }
 
     fn rows_affected(summary: &SqliteQueryResult) -> u64 {

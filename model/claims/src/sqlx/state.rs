@@ -4,9 +4,13 @@
 //! A statement with unknown effects is assumed to have changed the session. At worst, the
 //! connection is then closed instead of reused, and the pool opens a new one.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rowlock_model::{DbError, Dialect, TransactionStatus};
 
 use super::script::Command;
+use crate::claim::spoils_connection;
 
 /// What the statements so far have done to a connection.
 #[derive(Debug)]
@@ -22,24 +26,41 @@ pub(super) struct SessionState {
     /// Whether a statement may have changed a setting, or created something that lasts as long as
     /// the session.
     is_altered: bool,
+    /// Whether sqlx counts the open transaction as its own, because a handler got the connection.
+    pub(super) is_lent: bool,
+    /// Whether PostgreSQL's prepared statements have names. All sessions of a host share this.
+    names_statements: Arc<AtomicBool>,
 }
 
 impl SessionState {
-    pub(super) fn new(dialect: Dialect, transaction: TransactionStatus) -> SessionState {
+    pub(super) fn new(
+        dialect: Dialect,
+        transaction: TransactionStatus,
+        names_statements: Arc<AtomicBool>,
+    ) -> SessionState {
         SessionState {
             dialect,
             transaction,
             is_broken: false,
             may_hold_locks: false,
             is_altered: false,
+            is_lent: false,
+            names_statements,
         }
+    }
+
+    pub(super) fn names_statements(&self) -> bool {
+        self.names_statements.load(Ordering::Relaxed)
     }
 
     /// Returns whether the connection can be reused: it works, has no open transaction, and its
     /// session state is unchanged. Advisory locks are not considered, because the caller can
     /// release them.
     pub(super) fn is_clean(&self) -> bool {
-        self.transaction == TransactionStatus::Idle && !self.is_broken && !self.is_altered
+        self.transaction == TransactionStatus::Idle
+            && !self.is_broken
+            && !self.is_altered
+            && !self.is_lent
     }
 
     /// Records that `command` was sent, and so may have changed the session's state or taken an
@@ -83,15 +104,18 @@ impl SessionState {
 
     /// Records a statement that failed.
     pub(super) fn record_error(&mut self, error: &DbError) {
+        self.is_altered |= spoils_connection(self.dialect, error);
         if self.dialect != Dialect::Postgres {
             return;
         }
         if self.transaction != TransactionStatus::Idle {
             self.transaction = TransactionStatus::Failed;
         }
-        // These codes can mean that a prepared statement in sqlx's cache is no longer valid. It
-        // would fail again for the connection's next user, so prevent the reuse.
-        self.is_altered |= matches!(&*error.code, "0A000" | "26000");
+        // The server lacks a named statement, or has another client's statement of that name. Both
+        // happen behind a pooler that does not track prepared statements.
+        if matches!(&*error.code, "26000" | "42P05") {
+            self.names_statements.store(false, Ordering::Relaxed);
+        }
     }
 }
 
@@ -100,7 +124,7 @@ mod tests {
     use super::*;
 
     fn is_clean_after(dialect: Dialect, script: &str) -> bool {
-        let mut state = SessionState::new(dialect, TransactionStatus::Idle);
+        let mut state = SessionState::new(dialect, TransactionStatus::Idle, Arc::default());
         for sql in script.split(';') {
             let command = Command::new(sql, dialect);
             state.record_sent(&command);

@@ -14,20 +14,21 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 use tracing::debug_span;
 
-use super::{Advisory, Candidate, Shared, exec, is_true_value, read_candidates};
+use super::delivery::lock_lost;
+use super::{Advisory, Candidate, Shared, is_true_value, read_candidates};
 use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase, Recovery};
+use crate::claim::handler::{AnyHandler, Handled, checked_policy};
 use crate::claim::pass::Pass;
 use crate::claim::pool::Pooled;
 use crate::claim::settle::{Job, Settlement, send_settlement, split_acknowledged};
 use crate::claim::shutdown::Shutdown;
 use crate::claim::sql::{Params, Statement};
 use crate::claim::statements::{MAX_BATCH_ROWS, SqlBuilder, ack_batch};
-use crate::claim::table::{ClaimStrategy, DeclarationError, KeyPart};
+use crate::claim::table::{ClaimStrategy, DeclarationError};
 use crate::claim::trace::{self, claim_span, settle_span, traced};
-use crate::claim::worker::{
-    Handler, JobQueue, Progress, RoundStats, WorkerOptions, handle, separate_rounds,
-};
+use crate::claim::version::check_server;
+use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions, separate_rounds};
 
 impl<H: Host> JobQueue for Advisory<H> {
     type Host = H;
@@ -36,12 +37,18 @@ impl<H: Host> JobQueue for Advisory<H> {
         self.pool().host()
     }
 
-    async fn round(
+    async fn check_server(&self) -> Result<(), ClaimError> {
+        let checked = check_server(self.pool(), self.shared.dialect, ClaimStrategy::Advisory);
+        checked.await.map(drop)
+    }
+
+    async fn round<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<RoundStats, ClaimError> {
+        let is_transactional = checked_policy(handler, &self.shared.table)?.is_some();
         let mut progress = Progress::single_round();
         let stats = &mut progress.stats;
         let deliveries = self.claim(options.limit).await?;
@@ -50,16 +57,15 @@ impl<H: Host> JobQueue for Advisory<H> {
             if shutdown.is_requested() {
                 stats.record(0, 1, delivery.settle(Settlement::Retry).await)?;
             } else {
-                let settlement = handle(handler, delivery.job()).await;
-                stats.record(1, 0, delivery.settle(settlement).await)?;
+                stats.record(1, 0, delivery.process(handler, is_transactional).await)?;
             }
         }
         Ok(progress.round_stats())
     }
 
-    async fn rounds(
+    async fn rounds<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
         progress: &mut Progress,
@@ -68,13 +74,13 @@ impl<H: Host> JobQueue for Advisory<H> {
         // If jobs share a key, such as a tenant, a worker that locked the next job before unlocking
         // the previous one could keep that key forever. A resumed claim would also overtake the
         // jobs of that key that an earlier claim has skipped.
-        let id = KeyPart::Column(Arc::clone(&shared.table.id));
-        if !shared.statements.probes || !shared.table.key_parts()?.contains(&id) {
+        if !shared.statements.probes || !shared.table.has_key_per_row()? {
             return separate_rounds(self, handler, options, shutdown, progress).await;
         }
         let mut worker = Worker {
             shared,
             progress,
+            is_transactional: checked_policy(handler, &shared.table)?.is_some(),
             session: None,
             waiting: VecDeque::new(),
             finished: Vec::new(),
@@ -106,6 +112,7 @@ struct Held {
 struct Worker<'a, H: Host> {
     shared: &'a Shared<H>,
     progress: &'a mut Progress,
+    is_transactional: bool,
     session: Option<Pooled<H>>,
     /// The claimed jobs that have no outcome yet, in claim order.
     waiting: VecDeque<Held>,
@@ -116,9 +123,9 @@ struct Worker<'a, H: Host> {
 }
 
 impl<'a, H: Host> Worker<'a, H> {
-    async fn run(
+    async fn run<K>(
         &mut self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<(), ClaimError> {
@@ -173,7 +180,8 @@ impl<'a, H: Host> Worker<'a, H> {
             after,
             ..self.params()
         };
-        let mut candidates = read_candidates(&self.exec("choose", &choose, &params).await?)?;
+        let chosen = choose.run(self.session()?, "choose", &params).await;
+        let mut candidates = read_candidates(&self.claim_result(chosen)?)?;
         let last = candidates.last().map(|(id, _)| id.clone());
         if shared.dialect != Dialect::Postgres {
             // Each pair of counts has its own SQL text, and all pairs would overflow the driver's
@@ -210,7 +218,7 @@ impl<'a, H: Host> Worker<'a, H> {
             let rows = split_acknowledged(&mut result).len();
             self.record_acknowledged(rows as u64)?;
         }
-        let mut jobs = Job::from_result(&result, &self.shared.table, None)?;
+        let mut jobs = self.shared.jobs(&result)?;
         // A row has become due between the two statements, so its attempt was not counted. It is
         // not known which row that is, so leave all of them to a later claim.
         if counted.is_some_and(|counted| counted < jobs.len() as u64) {
@@ -242,9 +250,9 @@ impl<'a, H: Host> Worker<'a, H> {
 
     /// Runs the handler on the waiting jobs, or releases them once shutdown is requested. It leaves
     /// all acknowledgments to the next claim with `batch_ack`, and otherwise that of the last job.
-    async fn process(
+    async fn process<K>(
         &mut self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<(), ClaimError> {
@@ -252,9 +260,24 @@ impl<'a, H: Host> Worker<'a, H> {
         while !shutdown.is_requested()
             && let Some(held) = self.waiting.front()
         {
-            let parked = Parked::new(self.shared, self.session.take())?;
-            let settlement = handle(handler, &held.job).await;
-            self.session = Some(parked.take().ok_or(ClaimError::Closed)?);
+            let settlement = if self.is_transactional {
+                let session = self.session.take().ok_or(ClaimError::Closed)?;
+                let (handled, session) = self.shared.handle_on(session, handler, &held.job).await;
+                self.session = session;
+                match handled {
+                    Handled::Decided(settlement) if self.session.is_some() => settlement,
+                    Handled::Decided(_) => return Err(lock_lost()),
+                    Handled::Acknowledged(rows) => {
+                        self.end_first(Settlement::Ack, rows).await?;
+                        continue;
+                    }
+                }
+            } else {
+                let parked = Parked::new(self.shared, self.session.take())?;
+                let settlement = self.shared.handle_plainly(handler, &held.job).await;
+                self.session = Some(parked.take().ok_or(ClaimError::Closed)?);
+                settlement
+            };
             if mutated!(self.shared.options.mutation, Mutation::UnlockBeforeSettle) {
                 self.spent_keys.push(Arc::clone(&held.key));
                 self.unlock().await?;
@@ -273,22 +296,29 @@ impl<'a, H: Host> Worker<'a, H> {
         Ok(())
     }
 
-    /// Stores the outcome of the first waiting job, and unlocks its key. A recoverable error, such
-    /// as a lock timeout, ends only that job, because the other jobs have already used an attempt.
+    /// Stores the outcome of the first waiting job, and unlocks its key.
     async fn settle_first(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         let shared = self.shared;
         let statements = shared.statements.settle.statements(settlement)?;
-        let mut params = shared.params();
-        params.id = Some(self.waiting[0].job.id().clone());
-        params.set_retry_delay(settlement);
-        let session = &mut **self.session.as_mut().ok_or(ClaimError::Closed)?;
-        let host = shared.pool.host();
-        let result = send_settlement(host, session, statements, &params, settlement, false).await;
-        let rows = match self.forget_lost_connection(result) {
+        let params = shared.settlement_params(&self.waiting[0].job, settlement);
+        let result = send_settlement(self.session()?, statements, &params, settlement, false).await;
+        self.end_first(settlement, result.map(|rows| rows.unwrap_or(1)))
+            .await
+    }
+
+    /// Records that the outcome of the first waiting job has affected `rows` rows, and unlocks its key.
+    /// A recoverable error, such as a lock timeout, ends only that job, because the other jobs have
+    /// already used an attempt.
+    async fn end_first(
+        &mut self,
+        settlement: Settlement,
+        rows: Result<u64, ClaimError>,
+    ) -> Result<(), ClaimError> {
+        let rows = match self.forget_lost_connection(rows) {
             Err(error) if error.is_connection_lost() || error.recovery() == Recovery::GiveUp => {
                 return Err(error);
             }
-            result => result.map(|rows| rows.unwrap_or(1)),
+            rows => rows,
         };
         let job = Vec::from_iter(self.waiting.pop_front());
         self.record_settled(job, settlement, rows)?;
@@ -382,8 +412,7 @@ impl<'a, H: Host> Worker<'a, H> {
             return Ok(());
         }
         self.session = None;
-        let message = "the session no longer holds the advisory lock of a job";
-        Err(ClaimError::Database(DbError::connection_lost(message)))
+        Err(lock_lost())
     }
 
     /// Acknowledges the finished jobs, unlocks their keys, and returns the connection to the pool.
@@ -413,6 +442,7 @@ impl<'a, H: Host> Worker<'a, H> {
                 .iter()
                 .map(|held| held.job.id().clone())
                 .collect(),
+            batch_tokens: self.finished.iter().map(|held| held.job.token(0)).collect(),
             ..self.shared.params()
         }
     }
@@ -423,8 +453,18 @@ impl<'a, H: Host> Worker<'a, H> {
         statement: &Statement,
         params: &Params,
     ) -> Result<QueryResult, ClaimError> {
-        let session = self.session.as_mut().ok_or(ClaimError::Closed)?;
-        let result = exec(self.shared, session, step, statement, params).await;
+        let result = self.session()?.exec(step, statement, params).await;
+        self.claim_result(result)
+    }
+
+    fn session(&mut self) -> Result<&mut Pooled<H>, ClaimError> {
+        self.session.as_mut().ok_or_else(lock_lost)
+    }
+
+    fn claim_result(
+        &mut self,
+        result: Result<QueryResult, DbError>,
+    ) -> Result<QueryResult, ClaimError> {
         let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error));
         self.forget_lost_connection(result)
     }

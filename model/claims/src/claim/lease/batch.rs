@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, Host, Isolation, Session};
+use rowlock_model::{Dialect, Host, Isolation};
 use tracing::debug_span;
 
 use super::{LeaseDelivery, Shared};
 use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase};
 use crate::claim::pool::Pooled;
-use crate::claim::settle::{Settlement, commit};
+use crate::claim::settle::{Settlement, begin, commit, roll_back};
 use crate::claim::slot::Settling;
 use crate::claim::sql::{Params, Statement};
 use crate::claim::statements::{MAX_BATCH_ROWS, ack_batch};
-use crate::claim::token::TokenRule;
+use crate::claim::token::Token;
 use crate::claim::trace::traced;
-use crate::retry::Begin;
 
 /// The label of the batch statement in the model checker's schedules and reports.
 pub(super) const STEP: &str = "ack-batch";
@@ -111,26 +110,27 @@ pub(super) async fn ack_together<H: Host>(
 }
 
 /// Sends the statement that acknowledges the jobs, and sends it once more if the connection is
-/// lost. If the first attempt may have taken effect, it is repeated only with fencing tokens, which
-/// ensure that it cannot match a later claim of the same row. If `failed` is given, it stands for
+/// lost. If the first attempt may have taken effect, it is repeated only with tokens that cannot
+/// match a later claim of the same id. If `failed` is given, it stands for
 /// the result of the first attempt.
 async fn send_with_retry<H: Host>(
     shared: &Shared<H>,
     held: &[Settling<'_>],
     failed: Option<ClaimError>,
 ) -> Result<BatchOutcome, ClaimError> {
+    let tokens = || held.iter().map(|job| job.token);
     let first = match failed {
         Some(error) => Err(error),
-        None => send(shared, held).await,
+        None => send(shared, held, tokens().collect()).await,
     };
     match first {
         Err(ambiguous @ ClaimError::Ambiguous { .. }) => {
-            if shared.options.token != TokenRule::Fenced {
+            let Some(tokens) = tokens().map(Token::for_resending).collect() else {
                 return Err(ambiguous);
-            }
+            };
             // The first attempt was atomic. If any row still matches, it had no effect, and the
             // rows that do not match have lost their lease.
-            match send(shared, held).await {
+            match send(shared, held, tokens).await {
                 Ok(BatchOutcome::Affected(rows)) if rows.iter().all(|rows| *rows == 0) => {
                     Err(ambiguous)
                 }
@@ -139,7 +139,7 @@ async fn send_with_retry<H: Host>(
             }
         }
         // The connection was lost before the commit, so nothing was stored.
-        Err(error) if error.is_connection_lost() => send(shared, held).await,
+        Err(error) if error.is_connection_lost() => send(shared, held, tokens().collect()).await,
         first => first,
     }
 }
@@ -148,6 +148,7 @@ async fn send_with_retry<H: Host>(
 async fn send<H: Host>(
     shared: &Shared<H>,
     held: &[Settling<'_>],
+    tokens: Vec<Token>,
 ) -> Result<BatchOutcome, ClaimError> {
     let statement = ack_batch(
         shared.dialect,
@@ -158,15 +159,13 @@ async fn send<H: Host>(
     let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
     let mut params = shared.params(shared.pool.host().now_micros());
     params.batch_ids = held.iter().map(|job| job.id.clone()).collect();
-    params.batch_tokens = held.iter().map(|job| job.token).collect();
+    params.batch_tokens = tokens;
     if matches!(shared.dialect, Dialect::MySql | Dialect::MariaDb) {
         return send_counting(shared, session, &statement, &params).await;
     }
-    let result = shared.exec(&mut session, STEP, &statement, &params).await;
+    let result = session.exec(STEP, &statement, &params).await;
     let result = result.map_err(|error| ClaimError::from_db_error(Phase::Settle, error));
-    if !matches!(&result, Err(error) if error.is_connection_lost()) {
-        session.put_back();
-    }
+    session.put_back();
     let returned = result?.rows;
     let affected = |id| {
         if mutated!(shared.options.mutation, Mutation::BatchIgnoresResult) {
@@ -190,23 +189,18 @@ async fn send_counting<H: Host>(
     statement: &Statement,
     params: &Params,
 ) -> Result<BatchOutcome, ClaimError> {
-    let host = shared.pool.host();
     let jobs = params.batch_ids.len();
-    host.name_step("begin");
     // Use READ COMMITTED. At REPEATABLE READ, the statement would also take gap locks, and would
     // keep its locks on the rows that do not match.
-    let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
-    let begun = begin.send(&mut *session).await;
-    begun.map_err(ClaimError::Database)?;
-    let result = shared.exec(&mut session, STEP, statement, params).await;
+    begin(&mut session, Some(Isolation::ReadCommitted)).await?;
+    let result = session.exec(STEP, statement, params).await;
     let affected = result.map_err(ClaimError::Database)?.affected;
     if affected == jobs as u64 || mutated!(shared.options.mutation, Mutation::BatchIgnoresResult) {
-        commit(host, &mut *session).await?;
+        commit(&mut session).await?;
         session.put_back();
         return Ok(BatchOutcome::Affected(vec![1; jobs]));
     }
-    host.name_step("rollback");
-    if session.execute("ROLLBACK", &[]).await.is_ok() {
+    if roll_back(&mut session).await.is_ok() {
         session.put_back();
     }
     Ok(match affected {

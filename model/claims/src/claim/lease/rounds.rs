@@ -1,31 +1,30 @@
 //! The rounds of a lease worker. One commit acknowledges the finished jobs of a round and leases the
 //! jobs of the next. A job that this commit does not acknowledge is acknowledged separately right
-//! afterward. The exception is a commit with an unknown outcome under `TokenRule::Expiry`: a second
-//! acknowledgment could match another worker's claim, so none is sent.
+//! afterward. The exception is a commit with an unknown outcome, if a second acknowledgment could
+//! match another worker's claim. None is sent then.
 
-use rowlock_model::{Dialect, Host, Isolation, Session, Value};
+use rowlock_model::{Dialect, Host, Isolation, Value};
 
 use super::batch::{STEP, ack_together};
-use super::{Lease, LeaseDelivery};
+use super::{Lease, LeaseDelivery, Leased};
 use crate::claim::error::{ClaimError, Phase};
+use crate::claim::handler::{AnyHandler, Handled, checked_policy};
 use crate::claim::pass::Pass;
 use crate::claim::pool::Pooled;
-use crate::claim::settle::{Job, Settlement, split_acknowledged};
+use crate::claim::settle::{Settlement, begin, roll_back, split_acknowledged};
 use crate::claim::shutdown::Shutdown;
 use crate::claim::slot::Settling;
 use crate::claim::sql::Params;
 use crate::claim::statements::{MAX_BATCH_ROWS, SqlBuilder, ack_batch};
 use crate::claim::table::ClaimStrategy;
 use crate::claim::trace::{claim_span, traced};
-use crate::claim::worker::{
-    Handler, JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats, handle,
-};
-use crate::retry::Begin;
+use crate::claim::version::check_server;
+use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats};
 
 /// The result of a commit that has acknowledged some jobs and leased others.
 struct Exchange {
     acknowledged: Vec<Value>,
-    claimed: Vec<Job>,
+    claimed: Vec<Leased>,
     /// The parameters of the claim, with the expiry of the new leases.
     params: Params,
 }
@@ -37,9 +36,16 @@ impl<H: Host> JobQueue for Lease<H> {
         self.pool().host()
     }
 
-    async fn round(
+    async fn check_server(&self) -> Result<(), ClaimError> {
+        let shared = &self.shared;
+        let found = check_server(&shared.pool, shared.dialect, ClaimStrategy::Lease).await?;
+        shared.version.with(|version| *version = Some(found));
+        Ok(())
+    }
+
+    async fn round<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<RoundStats, ClaimError> {
@@ -49,15 +55,23 @@ impl<H: Host> JobQueue for Lease<H> {
         Ok(progress.round_stats())
     }
 
-    async fn rounds(
+    async fn rounds<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
         progress: &mut Progress,
     ) -> Result<(), ClaimError> {
         let shared = &self.shared;
-        let is_fifo = shared.options.fifo.is_some();
+        // At READ COMMITTED, a transaction has no snapshot that a renewal could outdate.
+        let policy = checked_policy(handler, &shared.table)?;
+        if shared.dialect == Dialect::MariaDb
+            && policy.is_some_and(|policy| policy.isolation != Some(Isolation::ReadCommitted))
+            && shared.version.with(|version| version.is_none())
+        {
+            self.check_server().await?;
+        }
+        let is_fifo = shared.sql_options.fifo.is_some();
         let mut pass = Pass::new(
             &shared.table,
             is_fifo,
@@ -90,9 +104,9 @@ impl<H: Host> JobQueue for Lease<H> {
 
 /// Runs the handler on the jobs of one claim. Returns the finished jobs whose acknowledgment is
 /// left to the next claim: all of them with `batch_ack`, and otherwise only the last job.
-async fn process<H: Host>(
+async fn process<H: Host, K>(
     claimed: Vec<LeaseDelivery<H>>,
-    handler: &impl Handler,
+    handler: &impl AnyHandler<H, K>,
     options: &WorkerOptions,
     shutdown: &Shutdown,
     stats: &mut WorkerStats,
@@ -111,9 +125,14 @@ async fn process<H: Host>(
             stats.redelivered += 1;
             continue;
         }
-        match handle(handler, delivery.job()).await {
-            Settlement::Ack if options.batch_ack || waiting.len() == 0 => finished.push(delivery),
-            settlement => outcome = stats.record(1, 0, delivery.settle(settlement).await),
+        match delivery.handle(handler).await {
+            Handled::Acknowledged(result) => outcome = stats.record(1, 0, result),
+            Handled::Decided(Settlement::Ack) if options.batch_ack || waiting.len() == 0 => {
+                finished.push(delivery);
+            }
+            Handled::Decided(settlement) => {
+                outcome = stats.record(1, 0, delivery.settle(settlement).await);
+            }
         }
     }
     if outcome.is_ok() && waiting.len() == 0 {
@@ -160,7 +179,7 @@ impl<H: Host> Lease<H> {
         // On SQLite, a transaction would keep the whole database locked between its statements.
         let shares_commit = (1..=MAX_BATCH_ROWS).contains(&finished.len())
             && shared.dialect != Dialect::Sqlite
-            && shared.options.fifo.is_none()
+            && shared.sql_options.fifo.is_none()
             && !shared.closed.with(|closed| *closed);
         let claimed = if shares_commit {
             let both = self.ack_and_claim(&mut finished, limit, after.clone(), stats);
@@ -238,16 +257,12 @@ impl<H: Host> Lease<H> {
             .resuming(params.after.is_some())
             .with_finished(params.batch_ids.len())
             .ack_and_lease(params.limit)?;
-        let result = shared
-            .exec(&mut session, "ack-claim", &statement, &params)
-            .await;
+        let result = session.exec("ack-claim", &statement, &params).await;
         let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error));
-        if !matches!(&result, Err(error) if error.is_connection_lost()) {
-            session.put_back();
-        }
+        session.put_back();
         let mut result = result?;
         let acknowledged = split_acknowledged(&mut result);
-        let claimed = Job::from_result(&result, &shared.table, shared.fence.as_ref())?;
+        let claimed = shared.leased_jobs(&result, &params)?;
         Ok(Exchange {
             acknowledged,
             claimed,
@@ -265,21 +280,17 @@ impl<H: Host> Lease<H> {
         let shared = &self.shared;
         let rows = params.batch_ids.len();
         let ack = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
-        self.host().name_step("begin");
-        let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
-        let begun = begin.send(&mut *session).await;
-        begun.map_err(ClaimError::Database)?;
-        let result = shared.exec(&mut session, STEP, &ack, &params).await;
+        begin(&mut session, Some(Isolation::ReadCommitted)).await?;
+        let result = session.exec(STEP, &ack, &params).await;
         if result.map_err(ClaimError::Database)?.affected != rows as u64 {
-            self.host().name_step("rollback");
-            if session.execute("ROLLBACK", &[]).await.is_ok() {
+            if roll_back(&mut session).await.is_ok() {
                 session.put_back();
             }
             return Ok(None);
         }
         // The acknowledgment may have waited for a lock, which must not shorten the new leases.
         params.now_micros = self.host().now_micros();
-        params.expiry_micros = shared.options.lease.expiry(params.now_micros);
+        params.expiry_micros = shared.expiry(params.now_micros);
         let claimed = self.claim_and_commit(&mut session, &params).await?;
         session.put_back();
         Ok(Some(Exchange {

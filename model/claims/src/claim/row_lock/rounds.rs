@@ -1,18 +1,24 @@
 //! The rounds of a row-lock worker. A busy worker keeps its connection, and one request commits the
 //! transaction of a round and begins that of the next.
+//!
+//! A transactional handler gets one job per round, and a savepoint to which its failure returns. If the
+//! server rolls back the whole transaction instead, the worker claims the job again to store the failure.
 
 use rowlock_model::{Dialect, Host, Session};
 use tracing::debug_span;
 
-use super::{OpenTransaction, RowLock, RowLockBatch};
+use super::{Ids, OpenTransaction, RowLock, RowLockBatch, Wanted};
 use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase};
+use crate::claim::handler::{AnyHandler, checked_policy, fail, handle};
 use crate::claim::pass::Pass;
-use crate::claim::settle::Settlement;
+use crate::claim::settle::{Job, Settlement};
 use crate::claim::shutdown::Shutdown;
 use crate::claim::table::ClaimStrategy;
 use crate::claim::trace::{claim_span, traced};
-use crate::claim::worker::{Handler, JobQueue, Progress, RoundStats, WorkerOptions, handle};
+use crate::claim::version::check_server;
+use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions};
+use crate::retry::Begin;
 
 impl<H: Host> JobQueue for RowLock<H> {
     type Host = H;
@@ -21,9 +27,14 @@ impl<H: Host> JobQueue for RowLock<H> {
         self.pool().host()
     }
 
-    async fn round(
+    async fn check_server(&self) -> Result<(), ClaimError> {
+        let checked = check_server(self.pool(), self.shared.dialect, ClaimStrategy::RowLock);
+        checked.await.map(drop)
+    }
+
+    async fn round<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<RoundStats, ClaimError> {
@@ -33,15 +44,21 @@ impl<H: Host> JobQueue for RowLock<H> {
         Ok(progress.round_stats())
     }
 
-    async fn rounds(
+    async fn rounds<K>(
         &self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
         progress: &mut Progress,
     ) -> Result<(), ClaimError> {
         let shared = &self.shared;
-        let is_fifo = shared.options.fifo.is_some();
+        let is_transactional = checked_policy(handler, &shared.table)?.is_some();
+        let limit = if is_transactional {
+            options.limit.min(1)
+        } else {
+            options.limit
+        };
+        let is_fifo = shared.sql_options.fifo.is_some();
         let mut pass = Pass::new(
             &shared.table,
             is_fifo,
@@ -50,8 +67,13 @@ impl<H: Host> JobQueue for RowLock<H> {
         );
         let mut begun = None;
         while progress.start_round(shutdown) {
-            let span = claim_span(ClaimStrategy::RowLock, &shared.table, options.limit);
-            let claim = self.claim_jobs(options.limit, pass.after(), begun.take());
+            let span = claim_span(ClaimStrategy::RowLock, &shared.table, limit);
+            let wanted = Wanted {
+                limit,
+                ids: pass.after().map_or(Ids::All, Ids::After),
+                undoes: is_transactional || shared.options.undo_unless_acked,
+            };
+            let claim = self.claim_jobs(wanted, begun.take());
             let mut batch = match traced(span, claim).await? {
                 Some(batch) => batch,
                 None if pass.record_empty() => continue,
@@ -59,7 +81,8 @@ impl<H: Host> JobQueue for RowLock<H> {
             };
             let claimed = batch.jobs.len();
             pass.record_jobs(batch.jobs[claimed - 1].id(), self.host().now_micros());
-            let (handled, written) = batch.process(handler, options, shutdown).await;
+            let first = batch.jobs[0].clone();
+            let (outcomes, written) = batch.process(handler, options, shutdown).await;
             // Return the connection after each poll interval, so that the pool can retire or close it.
             let keeps_connection = progress.has_next_round(shutdown)
                 && !pass.end_if_due(self.host().now_micros())
@@ -68,6 +91,7 @@ impl<H: Host> JobQueue for RowLock<H> {
                     .settled
                     .iter()
                     .all(|how| *how == Some(Settlement::Ack))
+                && !batch.open.as_ref().is_some_and(|open| open.tx.was_lent())
                 && !shared.pool.is_in_demand();
             let result = match written {
                 Ok(()) if keeps_connection => {
@@ -75,8 +99,18 @@ impl<H: Host> JobQueue for RowLock<H> {
                     traced(span, batch.commit_and_begin(&mut begun)).await
                 }
                 Ok(()) => batch.commit().await,
-                Err(error) => Err(error),
+                Err(error) => {
+                    drop(batch);
+                    Err(error)
+                }
             };
+            let result = match (result, &outcomes[..]) {
+                (Err(error), [outcome]) if is_transactional => {
+                    self.store_failure(handler, &first, *outcome, error).await
+                }
+                (result, _) => result,
+            };
+            let handled = outcomes.len();
             progress.stats.claimed += claimed as u64;
             progress
                 .stats
@@ -89,31 +123,66 @@ impl<H: Host> JobQueue for RowLock<H> {
     }
 }
 
+impl<H: Host> RowLock<H> {
+    /// Stores the failure of `job`, whose transaction has ended with `error` after its handler had
+    /// led to `outcome`. Without this, a job that always deadlocks would never back off or be given up.
+    async fn store_failure<K>(
+        &self,
+        handler: &impl AnyHandler<H, K>,
+        job: &Job,
+        outcome: Settlement,
+        error: ClaimError,
+    ) -> Result<(), ClaimError> {
+        let settlement = match (&error, outcome) {
+            (ClaimError::Ambiguous { .. }, _) => return Err(error),
+            (_, Settlement::Ack) => {
+                fail(handler, &self.shared.table, job, self.host(), &error.into())
+            }
+            (_, settlement) => settlement,
+        };
+        let wanted = Wanted {
+            limit: 1,
+            ids: Ids::Only(job.id().clone()),
+            undoes: false,
+        };
+        // Another worker may have taken the job meanwhile, or its id may belong to a new one.
+        match self.claim_jobs(wanted, None).await? {
+            Some(batch) if batch.jobs[0] == *job => batch.settle_all(settlement).await,
+            Some(batch) => {
+                batch.release().await;
+                Err(ClaimError::RolledBack)
+            }
+            None => Err(ClaimError::RolledBack),
+        }
+    }
+}
+
 impl<H: Host> RowLockBatch<H> {
     /// Runs the handler on the jobs and writes their outcomes, until shutdown or the first error.
-    /// Returns the number of jobs that were handled until then, and that error.
-    async fn process(
+    /// Returns the outcomes of the jobs that were handled until then, and that error.
+    async fn process<K>(
         &mut self,
-        handler: &impl Handler,
+        handler: &impl AnyHandler<H, K>,
         options: &WorkerOptions,
         shutdown: &Shutdown,
-    ) -> (usize, Result<(), ClaimError>) {
-        let mut handled = 0;
+    ) -> (Vec<Settlement>, Result<(), ClaimError>) {
+        let mut outcomes = Vec::new();
         let mut finished = Vec::new();
-        while handled < self.jobs.len() && !shutdown.is_requested() {
-            match handle(handler, &self.jobs[handled]).await {
-                Settlement::Ack if options.batch_ack => finished.push(handled),
-                // Writing each outcome at once detects a lost session before the next handler runs,
-                // and restarts the server's timeout for idle transactions.
-                settlement => {
-                    if let Err(error) = self.settle(handled, settlement).await {
-                        return (handled, Err(error));
-                    }
-                }
+        while !shutdown.is_requested()
+            && let (Some(job), Some(open)) = (self.jobs.get(outcomes.len()), &mut self.open)
+        {
+            let index = outcomes.len();
+            let settlement = handle(handler, &self.shared.table, job, &mut open.tx).await;
+            outcomes.push(settlement);
+            if settlement == Settlement::Ack && options.batch_ack {
+                finished.push(index);
+            // Writing each outcome at once detects a lost session before the next handler runs,
+            // and restarts the server's timeout for idle transactions.
+            } else if let Err(error) = self.settle(index, settlement).await {
+                return (outcomes, Err(error));
             }
-            handled += 1;
         }
-        (handled, self.ack_batch(&finished).await)
+        (outcomes, self.ack_batch(&finished).await)
     }
 
     /// Commits, and begins another transaction with the same request. That transaction is stored in
@@ -122,14 +191,17 @@ impl<H: Host> RowLockBatch<H> {
         mut self,
         next: &mut Option<OpenTransaction<H>>,
     ) -> Result<(), ClaimError> {
-        let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
+        let mut open = self.take_confirmed().await?;
         let sql = match self.shared.dialect {
             // PostgreSQL has `AND CHAIN` only from version 12.
-            Dialect::Postgres => &format!("COMMIT; {}", self.shared.begin.sql()),
+            Dialect::Postgres => {
+                let begin = Begin::new(Dialect::Postgres, self.shared.isolation);
+                &format!("COMMIT; {}", begin.sql())
+            }
             _ => "COMMIT AND CHAIN",
         };
-        open.session.host().name_step("commit");
-        let result = open.session.batch_execute(sql).await;
+        open.tx.host().name_step("commit");
+        let result = open.tx.pooled()?.own().batch_execute(sql).await;
         let result = result.map_err(|error| ClaimError::from_db_error(Phase::Commit, error))?;
         if result
             .replies

@@ -7,6 +7,7 @@ use rowlock_model::Dialect;
 
 use super::TakeStatements;
 use super::builder::SqlBuilder;
+use super::order::OrderedQuery;
 use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{DeclarationError, KeyPart};
@@ -67,38 +68,49 @@ impl SqlBuilder<'_> {
         };
     }
 
-    /// Writes the expression for a row's lock name, which is normally its key. Named locks in MySQL
-    /// and MariaDB are server-wide, so there the key is prefixed with the database name, and hashed
-    /// if it exceeds the length limit.
+    /// Writes the expression for a row's lock name, which is normally its key. On MySQL and MariaDB,
+    /// the key is prefixed with the database name, and hashed if the server would reject it.
+    ///
+    /// Workers of different versions share a queue, so the name of a lock that works must not change.
     fn lock_name(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
-        if !matches!(self.dialect, Dialect::MySql | Dialect::MariaDb) {
+        if !self.is_innodb() {
             return self.key_text(w, parts);
         }
-        let full = |w: &mut SqlWriter| {
-            // Convert to the connection's character set, regardless of the columns' character sets.
-            w.raw("CAST(CONCAT(LOWER(DATABASE()), '.', ");
-            self.key_text(w, parts);
-            w.raw(") AS CHAR)");
+        let bytes = |w: &mut SqlWriter| {
+            self.database_name(w.raw("CONCAT(LOWER("));
+            self.key_text(w.raw("), '.', "), parts);
+            w.raw(")");
         };
-        w.raw("IF(CHAR_LENGTH(");
-        full(w);
-        w.raw(") <= 64, ");
-        full(w);
-        w.raw(", SHA2(");
-        full(w);
-        w.raw(", 256))");
+        // Convert to the connection's character set, regardless of the columns' character sets.
+        let text = |w: &mut SqlWriter| {
+            bytes(w.raw("CAST("));
+            w.raw(" AS CHAR)");
+        };
+        text(w.raw("IF(CHAR_LENGTH("));
+        w.raw(") <= 64");
+        if self.dialect == Dialect::MySql {
+            // MySQL keeps lock names in utf8mb3, in which a character of four bytes becomes `?`.
+            text(w.raw(" AND LENGTH(CONVERT("));
+            text(w.raw(" USING utf8mb3)) = LENGTH("));
+            w.raw(")");
+        }
+        text(w.raw(", "));
+        text(w.raw(", COALESCE(SHA2("));
+        // On MySQL, the text is null if a binary key is not valid UTF-8.
+        bytes(w.raw(", 256), SHA2("));
+        w.raw(", 256)))");
     }
 
-    /// Writes a query for the id and lock name of claimable rows, ordered by priority, due time and
-    /// id.
-    fn inner_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
+    /// Writes a query for the id and lock name of claimable rows, without its `ORDER BY`. Returns
+    /// the prefix for the next predicate.
+    fn inner_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart]) -> &'static str {
         let table = self.table;
         w.raw("SELECT ").ident(&table.id).raw(" AS row_id, ");
         self.lock_name(w, parts);
         w.raw(" AS row_key FROM ");
         self.table_name(w);
-        self.next_claimable(w, " WHERE ");
-        self.order_by(w, "");
+        let keyword = self.head(w, " WHERE ");
+        self.next_claimable(w, keyword)
     }
 
     /// Builds the query for the ids and lock keys of the rows that a claim may try to lock. With
@@ -109,51 +121,41 @@ impl SqlBuilder<'_> {
     /// outside the ordered subquery, which `OFFSET 0` keeps from being flattened, so it runs only
     /// until the limit is reached. The shared lock can briefly make another worker's lock attempt
     /// fail; that worker retries later.
-    pub(super) fn candidates(&self, parts: &[KeyPart], probe: bool) -> Statement {
-        let mut w = self.writer();
-        match (self.dialect, probe) {
-            (Dialect::Postgres, true) => {
-                self.candidates_locked_by(&mut w, parts, "pg_try_advisory_xact_lock_shared");
-            }
-            (Dialect::MySql | Dialect::MariaDb, true) => {
-                let table = self.table;
-                w.raw("SELECT ").ident(&table.id).raw(" AS row_id, ");
-                self.lock_name(&mut w, parts);
-                w.raw(" AS row_key FROM ");
-                self.table_name(&mut w);
-                let keyword = self.next_claimable(&mut w, " WHERE ");
-                w.raw(keyword).raw("IS_USED_LOCK(");
-                self.lock_name(&mut w, parts);
-                w.raw(") IS NULL");
-                self.order_by(&mut w, "");
-                w.limit();
-            }
-            _ => {
-                self.inner_candidates(&mut w, parts);
-                w.limit();
-            }
+    pub(super) fn candidates(&self, parts: &[KeyPart], probe: bool) -> OrderedQuery {
+        self.ordered(|part| part.build(|w| part.write_candidates(w, parts, probe)))
+    }
+
+    fn write_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart], probe: bool) {
+        if probe && self.dialect == Dialect::Postgres {
+            return self.candidates_locked_by(w, parts, "pg_try_advisory_xact_lock_shared");
         }
-        w.finish()
+        let keyword = self.inner_candidates(w, parts);
+        if probe && self.is_innodb() {
+            self.lock_name(w.raw(keyword).raw("IS_USED_LOCK("), parts);
+            w.raw(") IS NULL");
+        }
+        self.order_by(w, "");
+        w.limit();
     }
 
     /// Writes PostgreSQL's query for the first candidates whose key `function` succeeds in locking.
     fn candidates_locked_by(&self, w: &mut SqlWriter, parts: &[KeyPart], function: &str) {
         w.raw("SELECT row_id, row_key FROM (");
         self.inner_candidates(w, parts);
+        self.order_by(w, "");
         w.raw(" OFFSET 0) AS candidate WHERE ").raw(function);
         w.raw("(hashtextextended(row_key, 0))").limit();
     }
 
     /// Builds the query for the candidates of a worker that holds all its keys on one connection.
     /// On PostgreSQL, the query also locks the keys that it returns.
-    pub(in crate::claim) fn choose_batch(&self) -> Result<Statement, DeclarationError> {
+    pub(in crate::claim) fn choose_batch(&self) -> Result<OrderedQuery, DeclarationError> {
         let parts = self.key()?;
         if self.dialect != Dialect::Postgres {
             return Ok(self.candidates(&parts, true));
         }
-        let mut w = self.writer();
-        self.candidates_locked_by(&mut w, &parts, "pg_try_advisory_lock");
-        Ok(w.finish())
+        let lock = |w: &mut SqlWriter| self.candidates_locked_by(w, &parts, "pg_try_advisory_lock");
+        Ok(self.ordered(|part| part.build(lock)))
     }
 
     /// Builds the statement that unlocks the first `spent` of `keys` keys, and tries to lock the
@@ -182,6 +184,7 @@ impl SqlBuilder<'_> {
             self.select_row(&mut w);
             self.batch_still_claimable(&mut w, rows);
             self.order_by(&mut w, "");
+            self.require_writable(&mut w);
             return TakeStatements {
                 increment,
                 read: w.finish(),
@@ -200,6 +203,7 @@ impl SqlBuilder<'_> {
         } else {
             self.select_row(&mut w);
             self.batch_still_claimable(&mut w, rows);
+            self.require_writable(&mut w);
         }
         w.raw(")");
         if self.finished > 0 {
@@ -277,6 +281,7 @@ impl SqlBuilder<'_> {
             let mut w = self.writer();
             self.select_row(&mut w);
             self.still_claimable(&mut w);
+            self.require_writable(&mut w);
             return TakeStatements {
                 increment: None,
                 read: w.finish(),
@@ -303,6 +308,14 @@ impl SqlBuilder<'_> {
         TakeStatements {
             increment: Some(count.finish()),
             read: read.finish(),
+        }
+    }
+
+    /// Makes a claim that counts no attempt fail on a read-only server. Its handler would otherwise
+    /// run under a lock that the primary does not know, and could not be acknowledged.
+    fn require_writable(&self, w: &mut SqlWriter) {
+        if self.table.attempt.is_none() && self.dialect != Dialect::Sqlite {
+            w.raw(" FOR UPDATE");
         }
     }
 

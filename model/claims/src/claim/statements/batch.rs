@@ -7,7 +7,7 @@ use rowlock_model::Dialect;
 use super::SqlOptions;
 use super::builder::SqlBuilder;
 use crate::claim::Mutation;
-use crate::claim::sql::{Arg, SqlWriter, Statement};
+use crate::claim::sql::{Arg, SqlWriter, Statement, TokenPart};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table};
 
 /// The maximum number of rows per statement. It bounds the number of parameters, and the number of
@@ -18,8 +18,8 @@ pub(in crate::claim) const MAX_BATCH_ROWS: usize = 100;
 /// keeps the name from hiding the user's table.
 pub(super) const DONE: &str = "rowlock_done";
 
-/// Builds the statement that acknowledges `rows` rows. With the lease strategy, it affects only the
-/// rows whose token matches, and returns their ids on PostgreSQL and SQLite.
+/// Builds the statement that acknowledges `rows` rows. It affects only the rows whose token
+/// matches. With the lease strategy, it returns their ids on PostgreSQL and SQLite.
 pub(in crate::claim) fn ack_batch(
     dialect: Dialect,
     table: &Table,
@@ -29,10 +29,10 @@ pub(in crate::claim) fn ack_batch(
     let builder = SqlBuilder::new(dialect, table, options)?;
     let mut w = builder.writer();
     if options.strategy == ClaimStrategy::Lease {
-        builder.ack_leases(&mut w, builder.lease_column()?, rows);
+        builder.ack_leases(&mut w, rows);
     } else {
         builder.finish_rows(&mut w);
-        builder.where_listed(&mut w, 0..rows);
+        builder.where_all_held(&mut w, rows);
     }
     Ok(w.finish())
 }
@@ -41,7 +41,7 @@ impl SqlBuilder<'_> {
     /// Writes the statement that acknowledges a batch of leased rows. Two batches can contain the
     /// same rows, after a lease has expired or a batch is sent again. To avoid a deadlock between
     /// them, every batch locks its rows in id order.
-    fn ack_leases(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
+    fn ack_leases(&self, w: &mut SqlWriter, rows: usize) {
         let id = &self.table.id;
         match self.dialect {
             // UPDATE and DELETE have no ORDER BY, so a SELECT locks the rows first. If it has to
@@ -49,7 +49,7 @@ impl SqlBuilder<'_> {
             Dialect::Postgres => {
                 w.raw("WITH held AS (SELECT ").ident(id).raw(" FROM ");
                 self.table_name(w);
-                self.where_all_held(w, locked_until, rows);
+                self.where_all_held(w, rows);
                 w.raw(" ORDER BY ").ident(id).raw(" FOR UPDATE), done AS (");
                 self.finish_rows(w);
                 w.raw(" WHERE ").ident(id).raw(" IN (SELECT ").ident(id);
@@ -61,12 +61,12 @@ impl SqlBuilder<'_> {
             }
             Dialect::MySql | Dialect::MariaDb => {
                 self.finish_rows(w);
-                self.where_all_held(w, locked_until, rows);
+                self.where_all_held(w, rows);
                 w.raw(" ORDER BY ").ident(id);
             }
             Dialect::Sqlite => {
                 self.finish_rows(w);
-                self.where_all_held(w, locked_until, rows);
+                self.where_all_held(w, rows);
                 w.raw(" RETURNING ").ident(id);
             }
         }
@@ -81,18 +81,18 @@ impl SqlBuilder<'_> {
         let id = &self.table.id;
         w.raw(DONE).raw(" AS (");
         self.finish_rows(w);
-        if let Some(locked_until) = &self.table.locked_until {
+        if self.is_lease() {
             self.where_selected(w, self.finished == 1, |w| {
                 w.raw("SELECT ").ident(id).raw(" FROM ");
                 self.table_name(w);
-                self.where_all_held(w, locked_until, self.finished);
+                self.where_all_held(w, self.finished);
                 w.raw(" FOR UPDATE");
                 if !mutated!(self.options.mutation, Mutation::ClaimBeforeAck) {
                     w.raw(" SKIP LOCKED");
                 }
             });
         } else {
-            self.where_listed(w, 0..self.finished);
+            self.where_all_held(w, self.finished);
         }
         w.raw(" RETURNING ").ident(id).raw("), ");
     }
@@ -140,38 +140,34 @@ impl SqlBuilder<'_> {
         w.raw(")");
     }
 
-    /// Writes a `WHERE` clause that matches each row of a batch only if the row still has the lease
-    /// token with which this worker claimed it.
+    /// Writes a `WHERE` clause that matches each row of a batch only if the row still has the
+    /// token with which this worker claimed it, if claims have a token.
     ///
     /// The tokens are compared in a `CASE`. Unlike a chain of `OR`, it does not make the expression
     /// deeply nested, and it leaves the id as the only column for which the planner can choose an
     /// index. That matters because InnoDB locks rows in the order of the chosen index, and all
     /// batches must lock in id order.
-    fn where_all_held(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
+    fn where_all_held(&self, w: &mut SqlWriter, rows: usize) {
         self.where_listed(w, 0..rows);
-        if mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
+        if !self.has_token() || mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
             return;
         }
-        let (token, held): (&str, fn(usize) -> Arg) = match self.fence {
-            Some(fence) => (fence, Arg::BatchFence),
-            None => (locked_until, Arg::BatchExpiry),
-        };
-        if mutated!(self.options.mutation, Mutation::BatchMixesTokens) {
-            w.raw(" AND ").ident(token).raw(" IN (");
+        if mutated!(self.options.mutation, Mutation::BatchMixesTokens)
+            && let Some(column) = self.fence.or(self.table.locked_until.as_ref())
+        {
+            let part = self.fence.map_or(TokenPart::Latest, |_| TokenPart::Fence);
+            w.raw(" AND ").ident(column).raw(" IN (");
             w.list(", ", 0..rows, |w, row| {
-                w.arg(held(row));
+                w.arg(Arg::BatchHeld(row, part));
             });
             w.raw(")");
             return;
         }
-        // A released row keeps the last holder's fencing token until it is claimed again, so also
-        // require that the row is leased.
-        w.raw(" AND CASE WHEN ").ident(locked_until);
-        w.raw(" IS NULL THEN FALSE");
+        w.raw(" AND CASE");
         for row in 0..rows {
             w.raw(" WHEN ").ident(&self.table.id).raw(" = ");
             w.arg(Arg::BatchId(row)).raw(self.id_cast()).raw(" THEN ");
-            w.ident(token).raw(" = ").arg(held(row));
+            self.token_matches(w, |part| Arg::BatchHeld(row, part));
         }
         w.raw(" END");
     }

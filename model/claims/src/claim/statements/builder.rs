@@ -2,24 +2,28 @@
 
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
+use rowlock_model::{Dialect, Value};
 
+use super::order::Part;
 use super::{SqlOptions, fence_column};
 use crate::claim::Mutation;
-use crate::claim::sql::{Arg, SqlWriter};
+use crate::claim::sql::{Arg, SqlWriter, Statement, TokenPart};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table, TimestampType};
 use crate::claim::token::{Clock, TokenRule};
 
 /// Generates the SQL statements for one table.
+#[derive(Clone, Copy)]
 pub(in crate::claim) struct SqlBuilder<'t> {
     pub(super) dialect: Dialect,
     pub(super) table: &'t Table,
     pub(super) options: SqlOptions,
-    /// Lease strategy: the column that holds the fencing token.
+    /// The column with the counter that identifies a claim. The advisory strategy uses the attempt
+    /// column for this, to recognize a row that was replaced while its key was locked.
     pub(super) fence: Option<&'t Arc<str>>,
     timestamp_type: TimestampType,
-    /// Whether a claim looks only at the ids above [`Arg::After`].
-    resumes: bool,
+    /// The operator with which a claim compares the id with [`Arg::After`], if it does.
+    id_comparison: Option<&'static str>,
+    pub(super) part: Part,
     /// The number of finished jobs that are acknowledged together with a claim. Their ids are the
     /// first ones of the batch.
     pub(super) finished: usize,
@@ -42,7 +46,8 @@ impl<'t> SqlBuilder<'t> {
         }
         let fence = match options.strategy {
             ClaimStrategy::Lease => fence_column(table, options.token)?,
-            ClaimStrategy::RowLock | ClaimStrategy::Advisory => None,
+            ClaimStrategy::Advisory => table.attempt.as_ref(),
+            ClaimStrategy::RowLock => None,
         };
         Ok(SqlBuilder {
             dialect,
@@ -50,14 +55,36 @@ impl<'t> SqlBuilder<'t> {
             options,
             fence,
             timestamp_type: table.timestamp_type_on(dialect),
-            resumes: false,
+            id_comparison: None,
+            part: Part::All,
             finished: 0,
         })
     }
 
     /// Sets whether the claims of this builder resume after an id.
     pub(in crate::claim) fn resuming(self, resumes: bool) -> Self {
-        SqlBuilder { resumes, ..self }
+        SqlBuilder {
+            id_comparison: resumes.then_some(" > "),
+            ..self
+        }
+    }
+
+    /// Restricts the claims of this builder to the row with one id.
+    pub(super) fn for_one_id(self) -> Self {
+        SqlBuilder {
+            id_comparison: Some(" = "),
+            ..self
+        }
+    }
+
+    pub(super) fn is_innodb(&self) -> bool {
+        matches!(self.dialect, Dialect::MySql | Dialect::MariaDb)
+    }
+
+    /// Returns the lease column if the server computes the expiry, so that a claim must return it.
+    pub(super) fn server_expiry(&self) -> Option<&'t Arc<str>> {
+        let column = self.table.locked_until.as_ref();
+        column.filter(|_| self.is_lease() && self.options.clock == Clock::Database)
     }
 
     /// Sets the number of finished jobs that still await their acknowledgment.
@@ -77,6 +104,22 @@ impl<'t> SqlBuilder<'t> {
 
     pub(super) fn writer(&self) -> SqlWriter {
         SqlWriter::new(self.dialect)
+    }
+
+    /// Returns the statement that `write` writes.
+    pub(super) fn build(&self, write: impl FnOnce(&mut SqlWriter)) -> Statement {
+        let mut w = self.writer();
+        write(&mut w);
+        w.finish()
+    }
+
+    /// Writes the name of the table's database on MySQL and MariaDB. Named locks are server-wide, so
+    /// their names begin with it. A table with a schema does not depend on the connection's database.
+    pub(super) fn database_name(&self, w: &mut SqlWriter) {
+        match self.table.schema {
+            Some(_) => w.arg(Arg::Schema),
+            None => w.raw("DATABASE()"),
+        };
     }
 
     /// Returns the cast to append to the placeholder of an id, if it needs one. A UUID is sent as
@@ -168,7 +211,8 @@ impl<'t> SqlBuilder<'t> {
         }
     }
 
-    /// Returns the columns of a claimed row: id, ordering columns, counters and payload.
+    /// Returns the columns of a claimed row: id, ordering columns, counters, payload, and the new
+    /// expiry if the server computes and returns it.
     pub(super) fn columns(&self) -> Vec<&'t Arc<str>> {
         let table = self.table;
         let roles = [&table.priority, &table.retry_after, &table.attempt];
@@ -179,6 +223,7 @@ impl<'t> SqlBuilder<'t> {
                 .filter(|fence| table.fence.as_ref() == Some(fence)),
         );
         columns.extend(&table.payload);
+        columns.extend(self.server_expiry().filter(|_| !self.is_innodb()));
         columns
     }
 
@@ -202,12 +247,27 @@ impl<'t> SqlBuilder<'t> {
         });
     }
 
+    /// Writes a value of the group column, which is `text` if that is given.
+    ///
+    /// PostgreSQL gets text as a literal, which takes the type of the column. An argument would have
+    /// the type `text`, which cannot be compared with an enum.
+    pub(super) fn group_value(&self, w: &mut SqlWriter, arg: Arg, text: Option<&str>) {
+        match text {
+            Some(text) if self.dialect == Dialect::Postgres && !text.contains('\0') => {
+                w.literal(text)
+            }
+            _ => w.arg(arg),
+        };
+    }
+
     /// Writes the predicates that a row belongs to this queue's group and has not been processed,
     /// as far as the table has those columns. The first is prefixed with `keyword`, such as
     /// `WHERE`. Returns the prefix for the next predicate.
     pub(super) fn unfinished(&self, w: &mut SqlWriter, mut keyword: &'static str) -> &'static str {
         if let Some(group) = &self.table.group {
-            w.raw(keyword).ident(group).raw(" = ").arg(Arg::Group);
+            w.raw(keyword).ident(group).raw(" = ");
+            let text = self.table.group_value.as_ref().and_then(Value::as_str);
+            self.group_value(w, Arg::Group, text);
             keyword = " AND ";
         }
         if let Some(processed_at) = &self.table.processed_at {
@@ -246,8 +306,9 @@ impl<'t> SqlBuilder<'t> {
     /// has expired, and a session always gets an advisory lock that it already holds.
     pub(super) fn next_claimable(&self, w: &mut SqlWriter, keyword: &'static str) -> &'static str {
         let mut keyword = self.claimable(w, keyword);
-        if self.resumes {
-            w.raw(keyword).ident(&self.table.id).raw(" > ");
+        keyword = self.in_part(w, keyword);
+        if let Some(operator) = self.id_comparison {
+            w.raw(keyword).ident(&self.table.id).raw(operator);
             w.arg(Arg::After).raw(self.id_cast());
             keyword = " AND ";
         }
@@ -267,41 +328,41 @@ impl<'t> SqlBuilder<'t> {
         w.raw(")");
     }
 
-    /// Writes the `ORDER BY` clause for the order in which rows are claimed (priority, due time,
-    /// id), qualifying columns with `alias`.
-    pub(super) fn order_by(&self, w: &mut SqlWriter, alias: &str) {
-        w.raw(" ORDER BY ");
-        w.list(", ", self.table.order_columns(), |w, column| {
-            w.column(alias, column);
-        });
-    }
-
-    /// Writes a `WHERE` clause that matches the claimed row by its id. With the lease strategy, the
-    /// row must also still have this claim's token, unless `by_id_only` is set to inject a
-    /// deliberate bug.
+    /// Writes a `WHERE` clause that matches the claimed row by its id. The row must also still have
+    /// this claim's token, if there is one, unless `by_id_only` is set to inject a deliberate bug.
     pub(super) fn where_held(&self, w: &mut SqlWriter, by_id_only: bool) {
         w.raw(" WHERE ")
             .ident(&self.table.id)
             .raw(" = ")
             .arg(Arg::Id)
             .raw(self.id_cast());
-        let Some(locked_until) = &self.table.locked_until else {
+        if self.has_token() && !by_id_only {
+            self.token_matches(w.raw(" AND "), Arg::Held);
+        }
+    }
+
+    /// Returns whether a claim is identified by values in its row.
+    pub(super) fn has_token(&self) -> bool {
+        self.is_lease() || self.fence.is_some()
+    }
+
+    /// Writes the predicate that the row has the token whose parts `held` names.
+    pub(super) fn token_matches(&self, w: &mut SqlWriter, held: impl Fn(TokenPart) -> Arg) {
+        if let Some(fence) = self.fence {
+            w.ident(fence).raw(" = ").arg(held(TokenPart::Fence));
+        }
+        let Some(lease) = &self.table.locked_until else {
             return;
         };
-        if by_id_only || self.options.strategy != ClaimStrategy::Lease {
-            return;
-        }
-        match self.fence {
-            Some(fence) => {
-                w.raw(" AND ").ident(fence).raw(" = ").arg(Arg::Fence);
-                // A released row keeps the last holder's fencing token until it is claimed again,
-                // so also require that the row is leased.
-                w.raw(" AND ").ident(locked_until).raw(" IS NOT NULL");
-            }
-            None => {
-                w.raw(" AND ").ident(locked_until);
-                w.raw(" = ").arg(Arg::HeldExpiry);
-            }
+        if self.fence.is_none() {
+            w.ident(lease).raw(" = ").arg(held(TokenPart::Latest));
+        } else if mutated!(self.options.mutation, Mutation::TokenWithoutExpiry) {
+            w.raw(" AND ").ident(lease).raw(" IS NOT NULL");
+        } else {
+            w.raw(" AND ").ident(lease).raw(" BETWEEN ");
+            w.arg(held(TokenPart::Earliest))
+                .raw(" AND ")
+                .arg(held(TokenPart::Latest));
         }
     }
 }

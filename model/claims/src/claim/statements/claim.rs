@@ -1,4 +1,4 @@
-//! SQL for claiming rows under the row-lock and lease strategies, and for renewing a lease.
+//! SQL for claiming rows under the row-lock and lease strategies.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use rowlock_model::Dialect;
 use super::LeaseClaim;
 use super::batch::DONE;
 use super::builder::SqlBuilder;
+use super::order::OrderedQuery;
 use crate::claim::Mutation;
 use crate::claim::sql::{IdListStatement, SqlWriter, Statement};
 use crate::claim::table::DeclarationError;
@@ -37,12 +38,13 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Builds the claim statement of the row-lock strategy.
-    pub(super) fn lock_rows(&self) -> Statement {
-        let mut w = self.writer();
-        let lock = !mutated!(self.options.mutation, Mutation::ClaimWithoutLock);
-        self.select_claimable(&mut w, &self.columns(), lock);
-        w.finish()
+    /// Builds the claim of the row-lock strategy.
+    pub(super) fn lock_rows(&self) -> OrderedQuery {
+        self.select_rows(!mutated!(self.options.mutation, Mutation::ClaimWithoutLock))
+    }
+
+    fn select_rows(&self, lock: bool) -> OrderedQuery {
+        self.ordered(|part| part.build(|w| part.select_claimable(w, &self.columns(), lock)))
     }
 
     /// Builds the claim of the lease strategy, which locks the rows, writes the lease, and returns
@@ -89,8 +91,12 @@ impl SqlBuilder<'_> {
         w.raw(" FROM candidate WHERE ").column("target", id);
         w.raw(" = ").column("candidate", id);
         w.raw(" RETURNING ").column("target", id);
+        if let Some(expiry) = self.server_expiry() {
+            w.raw(", ").column("target", expiry);
+        }
         w.raw(") SELECT ").list(", ", &columns, |w, column| {
-            w.column("candidate", column);
+            let is_new = Some(*column) == self.server_expiry();
+            w.column(if is_new { "claimed" } else { "candidate" }, column);
         });
         w.raw(" FROM candidate JOIN claimed ON ");
         w.column("claimed", id).raw(" = ").column("candidate", id);
@@ -123,8 +129,6 @@ impl SqlBuilder<'_> {
     /// Builds the claim for MySQL and MariaDB: a locking `SELECT`, then an `UPDATE` of the locked
     /// rows.
     fn claim_stamped(&self, locked_until: &str) -> LeaseClaim {
-        let mut lock = self.writer();
-        self.select_claimable(&mut lock, &self.columns(), true);
         let mut before = self.writer();
         self.stamp(&mut before, locked_until);
         before.raw(" WHERE ").column("target", &self.table.id);
@@ -133,7 +137,7 @@ impl SqlBuilder<'_> {
             self.lease_free(&mut after, " AND ", locked_until);
         }
         LeaseClaim::Stamped {
-            lock: lock.finish(),
+            lock: self.select_rows(true),
             stamp: IdListStatement {
                 before: before.finish(),
                 after: after.finish(),
@@ -172,58 +176,6 @@ impl SqlBuilder<'_> {
             _ => "target",
         };
         self.columns_before_claim(&mut w, alias);
-        w.finish()
-    }
-
-    /// Builds the statement that renews a held lease.
-    pub(super) fn extend(&self, locked_until: &str) -> Statement {
-        let mut w = self.writer();
-        w.raw("UPDATE ");
-        self.table_name(&mut w);
-        w.raw(" SET ").ident(locked_until).raw(" = ");
-        if self.fence.is_some() {
-            // Keep the later expiry, so that a clock that jumped backward does not shorten the
-            // lease. This needs a fencing token. Without one, the expiry identifies the claim, so
-            // the client must know exactly which value was written.
-            w.raw(match self.dialect {
-                Dialect::Sqlite => "max(",
-                _ => "greatest(",
-            });
-            w.ident(locked_until).raw(", ");
-            self.expiry(&mut w);
-            w.raw(")");
-        } else {
-            self.expiry(&mut w);
-        }
-        self.where_held(
-            &mut w,
-            mutated!(self.options.mutation, Mutation::ExtendWithoutToken),
-        );
-        w.finish()
-    }
-
-    /// Builds a statement that returns the row if its lease is held, and locks it until the
-    /// transaction ends.
-    ///
-    /// Except on SQLite, this is a `SELECT .. FOR UPDATE`. A no-op `UPDATE` would affect 0 rows for
-    /// a MySQL client that counts changed rows, which would look like a lost lease.
-    pub(super) fn verify(&self, locked_until: &str) -> Statement {
-        let mut w = self.writer();
-        if self.dialect == Dialect::Sqlite {
-            // The update takes the database write lock. SQLite counts matched rows, not changed
-            // ones.
-            w.raw("UPDATE ");
-            self.table_name(&mut w);
-            w.raw(" SET ").ident(locked_until).raw(" = ");
-            w.ident(locked_until);
-            self.where_held(&mut w, false);
-            w.raw(" RETURNING ").ident(&self.table.id);
-            return w.finish();
-        }
-        w.raw("SELECT ").ident(&self.table.id).raw(" FROM ");
-        self.table_name(&mut w);
-        self.where_held(&mut w, false);
-        w.raw(" FOR UPDATE");
         w.finish()
     }
 }

@@ -6,7 +6,7 @@ use rowlock_model::Dialect;
 use super::builder::SqlBuilder;
 use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
-use crate::claim::table::{ClaimStrategy, DeclarationError};
+use crate::claim::table::{ClaimStrategy, DeclarationError, Table};
 
 /// How the workers of a FIFO queue exclude each other when they claim its first row.
 ///
@@ -29,6 +29,13 @@ pub enum FifoGuard {
     Counts,
 }
 
+impl FifoGuard {
+    /// Returns the guard of a queue on `table` whose options have `option`, if the queue is FIFO.
+    pub(in crate::claim) fn select(option: Option<FifoGuard>, table: &Table) -> Option<FifoGuard> {
+        option.or(table.is_fifo.then_some(FifoGuard::Lock))
+    }
+}
+
 /// The statements for the guard of a FIFO queue, the lock that lets only one worker at a time claim
 /// from it. They run on the claim's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +49,7 @@ pub(in crate::claim) struct GuardStatements {
 }
 
 impl SqlBuilder<'_> {
-    fn is_fifo(&self) -> bool {
+    pub(super) fn is_fifo(&self) -> bool {
         self.options.fifo.is_some()
     }
 
@@ -61,7 +68,7 @@ impl SqlBuilder<'_> {
         w.raw(" FROM ");
         self.table_name(w);
         self.unfinished(w, " WHERE ");
-        self.order_by(w, "");
+        self.fifo_order_by(w);
         w.raw(" LIMIT 1)");
         if let (ClaimStrategy::Lease, Some(lease)) =
             (self.options.strategy, &self.table.locked_until)
@@ -110,12 +117,12 @@ impl SqlBuilder<'_> {
             (_, FifoGuard::Lock) => Ok(Some(GuardStatements {
                 acquire: self.build(|w| {
                     w.raw("SELECT GET_LOCK(");
-                    queue_name(w);
+                    self.queue_name(w);
                     w.raw(", 0) AS free");
                 }),
                 release: Some(self.build(|w| {
                     w.raw("SELECT RELEASE_LOCK(");
-                    queue_name(w);
+                    self.queue_name(w);
                     w.raw(") AS free");
                 })),
             })),
@@ -124,10 +131,11 @@ impl SqlBuilder<'_> {
         }
     }
 
-    fn build(&self, write: impl FnOnce(&mut SqlWriter)) -> Statement {
-        let mut w = self.writer();
-        write(&mut w);
-        w.finish()
+    /// Writes the name of a queue's named lock. It is hashed because lock names are limited in length
+    /// and case-insensitive.
+    fn queue_name(&self, w: &mut SqlWriter) {
+        self.database_name(w.raw("SHA2(CONCAT("));
+        w.raw(", '.', ").arg(Arg::QueueKey).raw("), 256)");
     }
 
     #[cfg(any(test, feature = "mutations"))]
@@ -155,11 +163,4 @@ impl SqlBuilder<'_> {
             release: None,
         })
     }
-}
-
-/// Writes the name of a queue's named lock. It is hashed because lock names are limited in length
-/// and case-insensitive.
-fn queue_name(w: &mut SqlWriter) {
-    w.raw("SHA2(CONCAT(DATABASE(), '.', ").arg(Arg::QueueKey);
-    w.raw("), 256)");
 }

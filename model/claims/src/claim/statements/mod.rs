@@ -9,6 +9,8 @@ mod batch;
 mod builder;
 mod claim;
 mod fifo;
+mod order;
+mod renew;
 mod settle;
 
 use std::sync::Arc;
@@ -25,13 +27,14 @@ pub(super) use batch::{MAX_BATCH_ROWS, ack_batch};
 pub(super) use builder::SqlBuilder;
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;
+pub(super) use order::OrderedQuery;
+use renew::RenewalStatements;
 
 /// The settings, other than the table, that determine the generated SQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SqlOptions {
     pub(super) strategy: ClaimStrategy,
-    /// Lease strategy: how a statement checks that the worker still holds a row's lease. The other
-    /// strategies need no such check, because the worker holds a lock.
+    /// Lease strategy: how a statement checks that the worker still holds a row's lease.
     pub(super) token: TokenRule,
     pub(super) clock: Clock,
     pub(super) fifo: Option<FifoGuard>,
@@ -56,7 +59,7 @@ impl SqlOptions {
 /// not support that outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SettlementStatements {
-    done: Vec<Statement>,
+    pub(super) done: Vec<Statement>,
     retry: Vec<Statement>,
     retry_after: Option<Vec<Statement>>,
     dead_letter: Option<Vec<Statement>>,
@@ -91,9 +94,11 @@ impl SettlementStatements {
 /// The statements of the row-lock strategy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowLockStatements {
-    pub(super) claim: Statement,
+    pub(super) claim: OrderedQuery,
     /// The claim for the rows after a given id.
-    pub(super) resumed_claim: Statement,
+    pub(super) resumed_claim: OrderedQuery,
+    /// The claim for the row with a given id.
+    pub(super) claim_by_id: OrderedQuery,
     pub(super) settle: SettlementStatements,
     pub(super) guard: Option<GuardStatements>,
 }
@@ -104,9 +109,7 @@ pub(super) struct LeaseStatements {
     pub(super) claim: LeaseClaim,
     /// The claim for the rows after a given id.
     pub(super) resumed_claim: LeaseClaim,
-    pub(super) extend: Statement,
-    /// Checks that the lease is held, and locks the row if it is.
-    pub(super) verify: Statement,
+    pub(super) renewal: RenewalStatements,
     pub(super) settle: SettlementStatements,
     pub(super) guard: Option<GuardStatements>,
 }
@@ -121,7 +124,7 @@ pub(super) enum LeaseClaim {
     /// Used for databases without `UPDATE .. RETURNING`.
     Stamped {
         /// Selects and locks the rows.
-        lock: Statement,
+        lock: OrderedQuery,
         /// Writes the leases.
         stamp: IdListStatement,
     },
@@ -132,7 +135,7 @@ pub(super) enum LeaseClaim {
 pub(super) struct AdvisoryStatements {
     /// Selects the id and lock key (`row_id`, `row_key`) of claimable rows, ordered by priority,
     /// due time and id.
-    pub(super) candidates: Statement,
+    pub(super) candidates: OrderedQuery,
     /// Whether `candidates` excludes rows whose key is locked.
     pub(super) probes: bool,
     /// Tries to lock a key without blocking. `None` on SQLite, where keys are locked in the memory
@@ -168,8 +171,17 @@ impl RowLockStatements {
                     .into(),
             ));
         }
+        // A key per row excludes no more than the row's own lock does.
+        if table.advisory_lock.is_some() && !table.has_key_per_row()? {
+            return Err(DeclarationError::Invalid(
+                "the row lock strategy cannot keep rows with the same advisory key from running at \
+                 once; open the table with `Advisory`, or do not call `Table::advisory_lock`"
+                    .into(),
+            ));
+        }
         let builder = SqlBuilder::new(dialect, table, options)?;
         Ok(RowLockStatements {
+            claim_by_id: builder.for_one_id().lock_rows(),
             claim: builder.lock_rows(),
             settle: builder.settlements(),
             guard: builder.guard()?,
@@ -188,8 +200,7 @@ impl LeaseStatements {
         let locked_until = builder.lease_column()?;
         Ok(LeaseStatements {
             claim: builder.claim_lease(locked_until)?,
-            extend: builder.extend(locked_until),
-            verify: builder.verify(locked_until),
+            renewal: builder.renewal(locked_until),
             settle: builder.settlements(),
             guard: builder.guard()?,
             resumed_claim: builder.resuming(true).claim_lease(locked_until)?,

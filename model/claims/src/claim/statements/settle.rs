@@ -1,5 +1,5 @@
-//! SQL for storing a job's outcome (settling it), such as an acknowledgment or a retry. With the
-//! lease strategy, each statement checks the lease's token. The other strategies hold a lock.
+//! SQL for storing a job's outcome (settling it), such as an acknowledgment or a retry. Each
+//! statement checks the token of the claim, except with the row-lock strategy, which needs none.
 
 use std::sync::Arc;
 
@@ -117,10 +117,10 @@ impl SqlBuilder<'_> {
 
     fn dead_letter(&self) -> Option<Vec<Statement>> {
         match self.table.dead_letter.as_ref()? {
-            DeadLetter::Group(_) => {
+            DeadLetter::Group(name) => {
                 let group = self.table.group.as_ref()?;
                 let set = |w: &mut SqlWriter| {
-                    w.ident(group).raw(" = ").arg(Arg::DeadGroup);
+                    self.group_value(w.ident(group).raw(" = "), Arg::DeadGroup, Some(name));
                 };
                 Some(vec![self.settle_update(Some(&set), false)])
             }
