@@ -15,10 +15,13 @@
 mod advisory;
 pub mod claim_monitors;
 mod guard;
+mod handler;
 mod lease;
+mod manual;
 mod params;
 mod row_lock;
 mod transaction;
+mod worker;
 mod write_path;
 mod write_path_monitors;
 

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_claims::claim::{Clock, FifoGuard, Mutation, Settlement, Table, WorkerOptions};
-use rowlock_model::Value;
+use rowlock_claims::claim::{
+    ClaimIsolation, Clock, FifoGuard, Mutation, Settlement, Table, WorkerOptions,
+};
 use rowlock_model::invariants::{claim, guard as guarded, write_path as written};
+use rowlock_model::{Isolation, Value};
 
 use super::ActorError;
 
@@ -105,7 +107,7 @@ impl<'a> Params<'a> {
         let id = self.text("id")?.unwrap_or("id");
         let mut table = Table::new(name, id);
         type Role = fn(Table, &str) -> Table;
-        let roles: [(&'static str, Option<&str>, Role); 7] = [
+        let roles: [(&'static str, Option<&str>, Role); 8] = [
             ("schema", None, |t, c| t.schema(c)),
             ("attempt", Some("attempt"), |t, c| t.attempt(c)),
             ("locked_until", None, |t, c| t.locked_until(c)),
@@ -113,12 +115,16 @@ impl<'a> Params<'a> {
             ("priority", None, |t, c| t.priority(c)),
             ("retry_after", None, |t, c| t.retry_after(c)),
             ("processed_at", None, |t, c| t.processed_at(c)),
+            ("dead_letter_table", None, |t, c| t.dead_letter_table(c)),
         ];
         for (role, default, set) in roles {
             let column = self.text(role)?.or(default);
             if let Some(column) = column.filter(|column| !column.is_empty()) {
                 table = set(table, column);
             }
+        }
+        if let Some(columns) = self.text("payload")? {
+            table = table.payload(columns.split(", "));
         }
         Ok(table)
     }
@@ -155,6 +161,20 @@ impl<'a> Params<'a> {
             batch_ack: self.flag("batch_ack", false)?,
             ..WorkerOptions::default()
         })
+    }
+
+    /// Returns the isolation level of the worker's transactions, from the parameter `transaction`.
+    pub(super) fn isolation(&mut self) -> Result<ClaimIsolation, ActorError> {
+        let levels = [
+            ("read committed", ClaimIsolation::ReadCommitted),
+            ("default", ClaimIsolation::DatabaseDefault),
+            (
+                "repeatable read",
+                ClaimIsolation::At(Isolation::RepeatableRead),
+            ),
+            ("serializable", ClaimIsolation::At(Isolation::Serializable)),
+        ];
+        Ok(self.keyword("transaction", &levels)?.unwrap_or_default())
     }
 
     /// Returns the clock to use: `clock = "host"` or `"database"`.

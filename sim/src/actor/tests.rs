@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
-use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
+use rowlock_model::{Dialect, Value};
 
 use super::claim_monitors::{EveryClaimCounts, OneLiveHolder, OnlyTheHolderSettles, SettledOnce};
 
@@ -51,6 +51,45 @@ fn parameters_are_checked() {
         error("worker", &[]),
         "unknown actor `worker`; expected one of: advisory-worker, guarded-writer, lease-worker, row-lock-worker, transaction, write-path"
     );
+}
+
+#[test]
+fn parameters_of_a_handler_are_checked() {
+    let sql = ("sql", Value::from("SELECT 1"));
+    let plain = ("handler", Value::from("plain"));
+    let retry = ("settle", Value::from("retry"));
+    let attempts = ("attempts", Value::Int(3));
+    for actor in ["advisory-worker", "lease-worker", "row-lock-worker"] {
+        let check = |params: &[&(&str, Value)]| {
+            error(actor, &Vec::from_iter(params.iter().copied().cloned()))
+        };
+        assert_eq!(check(&[&sql, &attempts]), "ok");
+        assert_eq!(check(&[&sql, &plain, &retry]), "ok");
+        assert_eq!(
+            check(&[&sql, &retry]),
+            "`settle` must be `ack` for a transactional handler"
+        );
+        assert!(check(&[&plain]).starts_with("unknown parameter `handler`"));
+        assert!(check(&[&sql, &plain, &attempts]).starts_with("unknown parameter `attempts`"));
+    }
+}
+
+#[test]
+fn columns_of_a_job_are_bound() {
+    let id = Value::Int(7);
+    let statement = "INSERT INTO t VALUES ({id}, '{}', '{{1}}', {id})";
+    for (dialect, expected) in [
+        (
+            Dialect::Postgres,
+            "INSERT INTO t VALUES ($1, '{}', '{{1}}', $2)",
+        ),
+        (Dialect::MySql, "INSERT INTO t VALUES (?, '{}', '{{1}}', ?)"),
+    ] {
+        let value_of = |column: &str| (column == "id").then_some(&id);
+        let (sql, args) = super::handler::bind(statement, dialect, value_of);
+        assert_eq!(sql, expected);
+        assert_eq!(args, [id.clone(), id.clone()]);
+    }
 }
 
 /// Passes an observation to a monitor that must not query the database.
