@@ -6,18 +6,13 @@
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    ClaimError, Clock, Lease, LeaseDelivery, LeaseOptions, Pool, Recovery, Settlement, Shutdown,
-    Table,
+    ClaimError, Clock, Job, JobError, JobTransaction, Lease, LeaseOptions, Shutdown, Table,
+    TransactionalHandler, WorkerOptions, run_worker,
 };
 use rowlock_claims::query::{Json, query};
-use rowlock_claims::transaction::Transaction;
 use rowlock_claims::{DbError, Dialect, Host, Session};
 use serde::{Deserialize, Serialize};
-use tracing::{Instrument, info, info_span, warn};
 use uuid::Uuid;
-
-const MAX_ATTEMPTS: i64 = 10;
-const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The payload of a job.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -65,102 +60,32 @@ pub fn options() -> LeaseOptions {
 /// # Errors
 /// Fails if retrying cannot help, for example because a table is missing.
 pub async fn run<H: Host>(
-    pool: &Pool<H>,
     queue: &Lease<H>,
     poll_interval: Duration,
     shutdown: &Shutdown,
 ) -> Result<(), ClaimError> {
-    while !shutdown.is_requested() {
-        match process_next(pool, queue).await {
-            Ok(true) => continue,
-            Ok(false) => {}
-            Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-            Err(error) => warn!(error = %redact(&error), "pausing"),
+    let options = WorkerOptions {
+        poll_interval,
+        ..WorkerOptions::default()
+    };
+    run_worker(queue, &CreditDeposit, &options, shutdown).await?;
+    Ok(())
+}
+
+/// The handler. The worker commits its credit together with the acknowledgment of the job, and
+/// retries the job after an error.
+#[derive(Clone, Copy, Debug)]
+pub struct CreditDeposit;
+
+impl<H: Host> TransactionalHandler<H> for CreditDeposit {
+    async fn handle(&self, job: &Job, tx: &mut JobTransaction<H>) -> Result<(), JobError> {
+        let Json(deposit) = job.try_get("payload").map_err(JobError::permanent)?;
+        if credit(tx, deposit).await? {
+            Ok(())
+        } else {
+            Err(JobError::permanent("no such account"))
         }
-        shutdown.sleep(pool.host(), poll_interval).await;
     }
-    Ok(())
-}
-
-/// Claims and settles one job. Returns whether there was one.
-///
-/// # Errors
-/// Fails if the claim fails or the job cannot be settled. The job is then delivered again.
-pub async fn process_next<H: Host>(pool: &Pool<H>, queue: &Lease<H>) -> Result<bool, ClaimError> {
-    let Some(mut delivery) = queue.claim(1).await?.pop() else {
-        return Ok(false);
-    };
-    let span = info_span!("job", id = %delivery.job().id(), attempt = delivery.job().attempt());
-    let settled = async {
-        let settlement = match handle(pool, &mut delivery).await {
-            Ok(()) => {
-                info!("credited");
-                return Ok(());
-            }
-            Err(Failure::Permanent(reason)) => {
-                warn!(reason, "dead-lettering the job");
-                Settlement::DeadLetter
-            }
-            // The commit may have succeeded. If not, the job returns when its lease expires.
-            Err(Failure::Commit(error)) => {
-                let error = redact(&ClaimError::Database(error));
-                warn!(%error, "the commit was not confirmed; its outcome is unknown");
-                return Ok(());
-            }
-            // Another worker has the job now.
-            Err(Failure::Transient(error @ ClaimError::LeaseLost)) => return Err(error),
-            Err(Failure::Transient(error)) => {
-                warn!(error = %redact(&error), "the job will be retried");
-                Settlement::RetryAfter(RETRY_DELAY)
-            }
-        };
-        delivery.settle(settlement).await
-    };
-    settled.instrument(span).await.map(|()| true)
-}
-
-/// Describes an error without the server's message, which can quote row values.
-fn redact(error: &ClaimError) -> String {
-    match error {
-        ClaimError::Connect(error)
-        | ClaimError::Database(error)
-        | ClaimError::Ambiguous { error, .. } => format!("{:?} ({})", error.class, error.code),
-        other => other.to_string(),
-    }
-}
-
-enum Failure {
-    Permanent(&'static str),
-    Transient(ClaimError),
-    Commit(DbError),
-}
-
-impl From<DbError> for Failure {
-    fn from(error: DbError) -> Failure {
-        Failure::Transient(ClaimError::Database(error))
-    }
-}
-
-/// Credits the deposit and acknowledges the job in one transaction. Any early return rolls it back.
-async fn handle<H: Host>(pool: &Pool<H>, delivery: &mut LeaseDelivery<H>) -> Result<(), Failure> {
-    // Checked first, so that a job that crashes its worker is also given up.
-    if delivery.job().attempt() > Some(MAX_ATTEMPTS) {
-        return Err(Failure::Permanent("too many attempts"));
-    }
-    let Ok(Json(deposit)) = delivery.job().try_get("payload") else {
-        return Err(Failure::Permanent("invalid payload"));
-    };
-    let mut session = pool.acquire().await?;
-    let mut tx = Transaction::begin(&mut *session).await?;
-    if !credit(&mut tx, deposit).await? {
-        return Err(Failure::Permanent("no such account"));
-    }
-    // Fails if the lease has expired and another worker has claimed the job.
-    let acknowledged = delivery.settle_in(&mut tx, Settlement::Ack).await;
-    acknowledged.map_err(Failure::Transient)?;
-    tx.commit().await.map_err(Failure::Commit)?;
-    session.put_back();
-    Ok(())
 }
 
 /// Adds the deposit to its account, and returns whether the account exists.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_claims::claim::{ClaimStrategy, Lease, Shutdown, check_server};
+use rowlock_claims::claim::{Lease, Shutdown};
 use rowlock_claims::sqlx::{Driver, SqlxHost};
 use sqlx::Connection;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
@@ -74,22 +74,20 @@ async fn serve<DB: Driver>(options: <DB::Connection as Connection>::Options) -> 
     let name = format!("worker-{}", std::process::id());
     let host = SqlxHost::new(name, connections.clone()).await?;
     let pool = host.claim_pool();
-    let version = check_server(&pool, host.dialect(), ClaimStrategy::Lease).await?;
     let table = worker::table();
     let options = worker::options();
-    let queue = Arc::new(Lease::open(pool.clone(), host.dialect(), table, options)?);
+    let queue = Arc::new(Lease::open(pool, host.dialect(), table, options)?);
 
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let shutdown = Shutdown::new();
     let mut workers = JoinSet::new();
     for _ in 0..concurrency {
-        let pool = pool.clone();
         let queue = Arc::clone(&queue);
         let shutdown = shutdown.clone();
-        workers.spawn(async move { worker::run(&pool, &queue, POLL_INTERVAL, &shutdown).await });
+        workers.spawn(async move { worker::run(&queue, POLL_INTERVAL, &shutdown).await });
     }
-    info!(database = %host.dialect(), %version, concurrency, "started");
+    info!(database = %host.dialect(), concurrency, "started");
 
     // Before shutdown is requested, a worker ends only if it fails.
     let failed = tokio::select! {

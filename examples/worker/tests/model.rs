@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use rowlock_claims::claim::{ClaimError, Lease, LeaseOptions, Pool, Recovery, Shutdown};
+use rowlock_claims::claim::{
+    ClaimError, JobQueue, Lease, LeaseOptions, Pool, Recovery, Shutdown, WorkerOptions,
+};
 use rowlock_claims::query::Json;
 use rowlock_embedded::{Bounds, Dialect, Explorer, Host, Session, SimHost, Task, Verify, Worker};
 
@@ -58,8 +60,13 @@ fn tolerate<T>(result: Result<T, ClaimError>) -> Result<(), ClaimError> {
 
 /// One iteration of the service's loop.
 async fn process_one(worker: Worker) -> Result<(), ClaimError> {
-    let (pool, queue) = open(worker, stalling())?;
-    tolerate(worker::process_next(&pool, &queue).await)
+    let (_, queue) = open(worker, stalling())?;
+    let options = WorkerOptions::default();
+    tolerate(
+        queue
+            .round(&worker::CreditDeposit, &options, &Shutdown::new())
+            .await,
+    )
 }
 
 /// A plausible mistake: the job is acknowledged after the credit has been committed.
@@ -131,7 +138,7 @@ async fn run_until_signal(worker: Worker) -> Result<(), ClaimError> {
             shutdown.request();
         }
     });
-    worker::run(&pool, &queue, Duration::from_secs(1), &shutdown).await?;
+    worker::run(&queue, Duration::from_secs(1), &shutdown).await?;
     signal.join().await;
     Ok(())
 }

@@ -1,4 +1,5 @@
-#![doc = include_str!("../README.md")]
+// The examples of the README compile only with the feature `postgres`.
+#![cfg_attr(any(not(doctest), feature = "postgres"), doc = include_str!("../README.md"))]
 
 #[macro_use]
 mod mutated;
