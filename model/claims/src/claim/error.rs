@@ -167,6 +167,15 @@ impl ClaimError {
     pub(super) fn from_db_error(phase: Phase, error: DbError) -> ClaimError {
         match error.class {
             ErrorClass::ConnectionLost => ClaimError::Ambiguous { phase, error },
+            _ => ClaimError::before_commit(error),
+        }
+    }
+
+    /// Wraps the error of a statement in an open transaction. That is never ambiguous, because nothing
+    /// is stored before the commit, and a lost connection rolls back.
+    pub(super) fn before_commit(error: DbError) -> ClaimError {
+        match error.class {
+            ErrorClass::TransactionAborted => ClaimError::RolledBack,
             _ => ClaimError::Database(error),
         }
     }
@@ -191,9 +200,9 @@ fn is_mistake(error: &DbError) -> bool {
 /// same error where a new connection would not. For example, the connection may lead to a former
 /// primary, or have a prepared statement that a migration has outdated.
 pub(crate) fn spoils_connection(dialect: Dialect, error: &DbError) -> bool {
-    // Every connection to SQLite leads to the same file, and prepares its statements again as needed.
-    if dialect == Dialect::Sqlite {
-        return error.class == ErrorClass::ConnectionLost;
+    // SQLite uses its generic code also for statements that do not fit the transaction's state.
+    if dialect == Dialect::Sqlite && &*error.code == "1" {
+        return false;
     }
     let concerns_one_transaction = matches!(
         error.class,

@@ -12,10 +12,12 @@ use super::error::ClaimError;
 use super::job_transaction::JobTransaction;
 use super::policy::{JobError, JobPolicy};
 use super::settle::{Job, Settlement};
+use super::shutdown::Shutdown;
 use super::sql::Params;
 use super::statements::SettlementStatements;
 use super::table::{DeclarationError, Table};
 use super::trace::{RedactedFailure, settle_span, traced};
+use super::worker::WorkerOptions;
 
 /// Processes claimed jobs, and chooses the outcome of each. A panic ends the worker.
 pub trait Handler: Send + Sync {
@@ -152,16 +154,30 @@ async fn catch_panic(future: impl Future<Output = Result<(), JobError>>) -> Resu
     .await
 }
 
-/// Checks that `table` has what `handler` needs. Returns the handler's policy, if it has one.
-pub(super) fn checked_policy<H: Host, K>(
+/// Checks that `table` has what `handler` needs, and returns the number of rows per claim.
+///
+/// A transactional handler gets one. The jobs of a claim would share a row lock's transaction, and
+/// under the other strategies a claim counts an attempt for each. Either way, one job that keeps failing
+/// would make the others fail too.
+pub(super) fn claim_limit<H: Host, K>(
     handler: &impl AnyHandler<H, K>,
     table: &Table,
-) -> Result<Option<JobPolicy>, DeclarationError> {
-    let policy = handler.job_policy();
-    policy
-        .as_ref()
-        .map_or(Ok(()), |policy| policy.validate(table))?;
-    Ok(policy)
+    options: &WorkerOptions,
+) -> Result<u32, DeclarationError> {
+    match handler.job_policy() {
+        Some(policy) => policy.validate(table).map(|()| options.limit.min(1)),
+        None => Ok(options.limit),
+    }
+}
+
+pub(super) fn is_transactional<H: Host, K>(handler: &impl AnyHandler<H, K>) -> bool {
+    handler.job_policy().is_some()
+}
+
+/// Returns whether the worker starts a job that it has claimed, instead of releasing it. A
+/// transactional handler always does, because the release would use up one of the job's attempts.
+pub(super) fn starts_job<H: Host, K>(handler: &impl AnyHandler<H, K>, shutdown: &Shutdown) -> bool {
+    !shutdown.is_requested() || is_transactional(handler)
 }
 
 /// Returns the isolation level of the transactions of `handler`.

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use rowlock_model::{
-    BatchResult, DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value,
-};
+use rowlock_codec::command::leading_tokens;
+use rowlock_model::{BatchResult, DbError, Dialect, Host, Isolation, QueryResult, Session, Value};
 
 use super::Mutation;
 use super::error::ClaimError;
@@ -39,6 +38,8 @@ pub struct JobTransaction<H: Host> {
     is_marked: bool,
     /// Whether the driver's connection has ever been lent in this transaction.
     was_lent: bool,
+    /// Whether the handler has set a savepoint through [`Session`].
+    has_savepoint: bool,
     mutation: Option<Mutation>,
 }
 
@@ -68,6 +69,7 @@ impl<H: Host> JobTransaction<H> {
             watch: Watch::Open,
             is_marked: false,
             was_lent: false,
+            has_savepoint: false,
             mutation,
         }
     }
@@ -142,18 +144,38 @@ impl<H: Host> JobTransaction<H> {
     /// Makes sure that the server still has the transaction with all of the handler's writes, and
     /// returns its connection.
     pub(super) async fn confirm(&mut self) -> Result<&mut Pooled<H>, ClaimError> {
+        let confirmed = self.confirm_and_unmark().await;
+        confirmed.map_err(ClaimError::from_lost_transaction)
+    }
+
+    async fn confirm_and_unmark(&mut self) -> Result<&mut Pooled<H>, DbError> {
         let is_marked = std::mem::take(&mut self.is_marked);
-        let confirmed = async {
-            let (connection, watch) = self.begin().await?;
-            watch.confirm(&mut connection.own()).await?;
-            if is_marked {
-                *watch = Watch::Lost(rolled_back());
-                connection.control("confirm", RELEASE_MARK).await?;
-                *watch = Watch::Open;
+        let (connection, watch) = self.begin().await?;
+        watch.confirm(&mut connection.own()).await?;
+        if is_marked {
+            *watch = Watch::Lost(rolled_back());
+            connection.control("confirm", RELEASE_MARK).await?;
+            *watch = Watch::Open;
+        }
+        Ok(connection)
+    }
+
+    /// Prepares for the handler's statement `sql`, so that its savepoints are always older than the
+    /// mark. Returns whether `sql` returns to one of them or releases it. If that succeeds, the mark is
+    /// gone, but the transaction has been shown to exist.
+    async fn order_savepoints(&mut self, sql: &str) -> Result<bool, DbError> {
+        match leading_tokens(sql, self.dialect, 1)
+            .first()
+            .map(String::as_str)
+        {
+            Some("SAVEPOINT") => {
+                self.confirm_and_unmark().await?;
+                self.has_savepoint = true;
+                Ok(false)
             }
-            Ok(connection)
-        };
-        confirmed.await.map_err(ClaimError::from_lost_transaction)
+            Some("RELEASE" | "ROLLBACK") => Ok(self.has_savepoint),
+            _ => Ok(false),
+        }
     }
 
     /// Sends `rollback_to`, which undoes the handler's writes. If it succeeds, the server still has
@@ -182,12 +204,7 @@ impl<H: Host> JobTransaction<H> {
         if result.as_ref().is_err_and(ClaimError::is_connection_lost) {
             self.connection = None;
         }
-        match result {
-            Err(ClaimError::Database(error)) if error.class == ErrorClass::TransactionAborted => {
-                Err(ClaimError::RolledBack)
-            }
-            result => result.map(|rows| rows.unwrap_or(1)),
-        }
+        result.map(|rows| rows.unwrap_or(1))
     }
 
     /// Rolls back what has not been committed. Returns the connection, if there is one that works.
@@ -207,13 +224,19 @@ impl<H: Host> Session for JobTransaction<H> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let unmarks = self.order_savepoints(sql).await?;
         let (connection, watch) = self.begin().await?;
-        watch.execute(&mut **connection, sql, args).await
+        let result = watch.execute(&mut **connection, sql, args).await?;
+        self.is_marked &= !unmarks;
+        Ok(result)
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        let unmarks = self.order_savepoints(sql).await?;
         let (connection, watch) = self.begin().await?;
-        watch.batch_execute(&mut **connection, sql).await
+        let batch = watch.batch_execute(&mut **connection, sql).await?;
+        self.is_marked &= !unmarks || batch.replies.is_empty();
+        Ok(batch)
     }
 
     fn limit_next_request(&mut self, limit: Duration) {

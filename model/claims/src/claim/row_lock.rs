@@ -13,6 +13,7 @@ mod batch;
 mod rounds;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use rowlock_model::{Dialect, Host, Isolation, QueryResult, Value};
 
@@ -87,6 +88,8 @@ struct Shared<H: Host> {
     options: RowLockOptions,
     table: Table,
     sql_options: SqlOptions,
+    /// Whether the server has rejected the statement that acknowledges several jobs.
+    acks_one_by_one: AtomicBool,
 }
 
 const SAVEPOINT: &str = "SAVEPOINT claimed";
@@ -170,6 +173,7 @@ impl<H: Host> RowLock<H> {
                 options,
                 table,
                 sql_options,
+                acks_one_by_one: AtomicBool::new(false),
             }),
         })
     }
@@ -316,8 +320,7 @@ struct OpenTransaction<H: Host> {
 }
 
 impl<H: Host> OpenTransaction<H> {
-    /// Executes a statement in the transaction. An error is never ambiguous, because nothing is stored
-    /// before the commit, and a lost connection rolls back.
+    /// Executes a statement in the transaction.
     async fn exec(
         &mut self,
         step: &str,
@@ -325,7 +328,7 @@ impl<H: Host> OpenTransaction<H> {
         params: &Params,
     ) -> Result<QueryResult, ClaimError> {
         let result = self.tx.pooled()?.exec(step, statement, params).await;
-        result.map_err(ClaimError::Database)
+        result.map_err(ClaimError::before_commit)
     }
 
     /// Rolls back. If that fails, closes the connection, which also rolls back.

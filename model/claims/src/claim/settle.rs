@@ -258,7 +258,7 @@ pub(super) async fn send_settlement<H: Host>(
         }
         Err(error) => {
             roll_back_after(session, &error).await;
-            Err(ClaimError::Database(error))
+            Err(ClaimError::before_commit(error))
         }
     }
 }

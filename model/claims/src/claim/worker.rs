@@ -25,8 +25,8 @@ const MIGRATION_MICROS: i64 = 60_000_000;
 pub struct WorkerOptions {
     /// The maximum number of rows per claim. Defaults to 1.
     ///
-    /// With row locks, a [`TransactionalHandler`](super::TransactionalHandler) gets one row per claim,
-    /// because the jobs of a claim share a transaction, and one job's failure could undo the others.
+    /// A [`TransactionalHandler`](super::TransactionalHandler) always gets one row per claim, so that
+    /// one job's failure cannot cost another job its writes or its attempts.
     pub limit: u32,
     /// Acknowledges the jobs of a claim together, after the last handler has returned. A crash then
     /// repeats all of those handlers instead of one. The advisory strategy ignores this where each
@@ -221,7 +221,8 @@ pub(super) async fn separate_rounds<Q: JobQueue + ?Sized, K>(
 ///
 /// On shutdown, the worker stops claiming, lets the running handler finish, stores the outcomes of
 /// the finished jobs, and releases those that it has claimed but not started. With the lease and
-/// advisory strategies, a released job has used up an attempt. An idle worker returns immediately.
+/// advisory strategies, a released job has used up an attempt, so a
+/// [`TransactionalHandler`](super::TransactionalHandler) runs its one job instead. An idle worker returns immediately.
 ///
 /// Shutdown interrupts neither a handler nor a statement. To limit the wait, drop the future after a
 /// deadline: its jobs are then delivered again.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::TryStreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use rowlock_model::{
     BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, TransactionStatus, Value,
@@ -49,6 +50,14 @@ pub(super) mod sealed {
         /// Like [`closes_statements`](Self::closes_statements), but may wrongly return false.
         fn is_known_to_close_statements(_connection: &Self::Connection) -> bool {
             true
+        }
+
+        /// Makes SQLite refuse or accept commits. The other databases have no such switch.
+        fn forbid_commits(
+            _connection: &mut Self::Connection,
+            _forbids: bool,
+        ) -> BoxFuture<'_, sqlx::Result<()>> {
+            Box::pin(std::future::ready(Ok(())))
         }
 
         /// Implements [`Host::database_identity`](rowlock_model::Host::database_identity).

@@ -6,7 +6,7 @@
 //! * sqlx is told of the transaction, so that the handler's `begin` makes a savepoint, and its
 //!   `commit` does not commit the job. The transaction must then end through sqlx too.
 //! * On MySQL and MariaDB, autocommit is off. The statements after a deadlock then begin a new
-//!   transaction, which is rolled back, and do not commit one by one.
+//!   transaction, which is rolled back, and do not commit one by one. SQLite refuses all commits.
 
 use futures_util::TryStreamExt;
 use rowlock_model::{DbError, Dialect, QueryResult};
@@ -53,7 +53,11 @@ pub(super) async fn mark<DB: Driver>(
     } else {
         SqlStr::from_static(SET_MARK)
     };
-    let begun = DB::TransactionManager::begin(connection, Some(sql)).await;
+    let begun = async {
+        DB::forbid_commits(connection, true).await?;
+        DB::TransactionManager::begin(connection, Some(sql)).await
+    };
+    let begun = begun.await;
     // After a failure, sqlx and the server may disagree on whether a transaction is open.
     state.is_broken |= begun.is_err();
     begun.map_err(|error| record_failure::<DB>(state, error))
@@ -70,6 +74,9 @@ pub(super) async fn end_transaction<DB: Driver>(
     let commits = command.words == ["COMMIT"];
     if !commits && command.words != ["ROLLBACK"] {
         return None;
+    }
+    if let Err(error) = DB::forbid_commits(connection, false).await {
+        return Some(Err(record_failure::<DB>(state, error)));
     }
     // The depth is greater than 1 if the handler has leaked a nested transaction.
     while DB::TransactionManager::get_transaction_depth(connection) > 0 {

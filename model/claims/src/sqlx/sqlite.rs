@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
 use sqlx::error::{BoxDynError, DatabaseError};
 use sqlx::sqlite::{
@@ -27,6 +28,21 @@ impl Driver for Sqlite {
         }
         let sql = AssertSqlSafe(sql.to_owned());
         Ok(connection.fetch_many((sql, args.map(|_| arguments))))
+    }
+
+    fn forbid_commits(
+        connection: &mut SqliteConnection,
+        forbids: bool,
+    ) -> BoxFuture<'_, sqlx::Result<()>> {
+        Box::pin(async move {
+            let mut handle = connection.lock_handle().await?;
+            if forbids {
+                handle.set_commit_hook(|| false);
+            } else {
+                handle.remove_commit_hook();
+            }
+            Ok(())
+        })
     }
 
     fn database_identity(pool: &sqlx::Pool<Sqlite>) -> Option<Arc<str>> {

@@ -8,7 +8,9 @@ use rowlock_model::{DbError, Host, Isolation};
 use super::{HeldLock, LockedKey, Shared};
 use crate::claim::Mutation;
 use crate::claim::error::ClaimError;
-use crate::claim::handler::{AnyHandler, Handled, handle, handle_and_commit, isolation};
+use crate::claim::handler::{
+    AnyHandler, Handled, handle, handle_and_commit, is_transactional, isolation,
+};
 use crate::claim::job_transaction::JobTransaction;
 use crate::claim::pool::Pooled;
 use crate::claim::settle::{Job, Settlement, send_settlement};
@@ -125,10 +127,9 @@ impl<H: Host> AdvisoryDelivery<H> {
     pub(super) async fn process<K>(
         mut self,
         handler: &impl AnyHandler<H, K>,
-        is_transactional: bool,
     ) -> Result<(), ClaimError> {
         let shared = Arc::clone(&self.shared);
-        if !is_transactional {
+        if !is_transactional(handler) {
             let settlement = shared.handle_plainly(handler, &self.job).await;
             return self.settle(settlement).await;
         }

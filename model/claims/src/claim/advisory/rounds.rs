@@ -18,7 +18,7 @@ use super::delivery::lock_lost;
 use super::{Advisory, Candidate, Shared, is_true_value, read_candidates};
 use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase, Recovery};
-use crate::claim::handler::{AnyHandler, Handled, checked_policy};
+use crate::claim::handler::{AnyHandler, Handled, claim_limit, is_transactional, starts_job};
 use crate::claim::pass::Pass;
 use crate::claim::pool::Pooled;
 use crate::claim::settle::{Job, Settlement, send_settlement, split_acknowledged};
@@ -48,16 +48,16 @@ impl<H: Host> JobQueue for Advisory<H> {
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<RoundStats, ClaimError> {
-        let is_transactional = checked_policy(handler, &self.shared.table)?.is_some();
+        let limit = claim_limit(handler, &self.shared.table, options)?;
         let mut progress = Progress::single_round();
         let stats = &mut progress.stats;
-        let deliveries = self.claim(options.limit).await?;
+        let deliveries = self.claim(limit).await?;
         stats.claimed = deliveries.len() as u64;
         for mut delivery in deliveries {
-            if shutdown.is_requested() {
+            if !starts_job(handler, shutdown) {
                 stats.record(0, 1, delivery.settle(Settlement::Retry).await)?;
             } else {
-                stats.record(1, 0, delivery.process(handler, is_transactional).await)?;
+                stats.record(1, 0, delivery.process(handler).await)?;
             }
         }
         Ok(progress.round_stats())
@@ -80,7 +80,6 @@ impl<H: Host> JobQueue for Advisory<H> {
         let mut worker = Worker {
             shared,
             progress,
-            is_transactional: checked_policy(handler, &shared.table)?.is_some(),
             session: None,
             waiting: VecDeque::new(),
             finished: Vec::new(),
@@ -112,7 +111,6 @@ struct Held {
 struct Worker<'a, H: Host> {
     shared: &'a Shared<H>,
     progress: &'a mut Progress,
-    is_transactional: bool,
     session: Option<Pooled<H>>,
     /// The claimed jobs that have no outcome yet, in claim order.
     waiting: VecDeque<Held>,
@@ -131,7 +129,7 @@ impl<'a, H: Host> Worker<'a, H> {
     ) -> Result<(), ClaimError> {
         let shared = self.shared;
         let host = shared.pool.host();
-        let limit = options.limit.min(MAX_BATCH_ROWS as u32);
+        let limit = claim_limit(handler, &shared.table, options)?.min(MAX_BATCH_ROWS as u32);
         let mut pass = Pass::new(
             &shared.table,
             false,
@@ -257,10 +255,10 @@ impl<'a, H: Host> Worker<'a, H> {
         shutdown: &Shutdown,
     ) -> Result<(), ClaimError> {
         // A job stays in `waiting` until it has an outcome, so that `drop` accounts for it.
-        while !shutdown.is_requested()
+        while starts_job(handler, shutdown)
             && let Some(held) = self.waiting.front()
         {
-            let settlement = if self.is_transactional {
+            let settlement = if is_transactional(handler) {
                 let session = self.session.take().ok_or(ClaimError::Closed)?;
                 let (handled, session) = self.shared.handle_on(session, handler, &held.job).await;
                 self.session = session;

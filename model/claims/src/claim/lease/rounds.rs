@@ -8,7 +8,9 @@ use rowlock_model::{Dialect, Host, Isolation, Value};
 use super::batch::{STEP, ack_together};
 use super::{Lease, LeaseDelivery, Leased};
 use crate::claim::error::{ClaimError, Phase};
-use crate::claim::handler::{AnyHandler, Handled, checked_policy};
+use crate::claim::handler::{
+    AnyHandler, Handled, claim_limit, is_transactional, isolation, starts_job,
+};
 use crate::claim::pass::Pass;
 use crate::claim::pool::Pooled;
 use crate::claim::settle::{Settlement, begin, roll_back, split_acknowledged};
@@ -63,10 +65,11 @@ impl<H: Host> JobQueue for Lease<H> {
         progress: &mut Progress,
     ) -> Result<(), ClaimError> {
         let shared = &self.shared;
+        let limit = claim_limit(handler, &shared.table, options)?;
         // At READ COMMITTED, a transaction has no snapshot that a renewal could outdate.
-        let policy = checked_policy(handler, &shared.table)?;
         if shared.dialect == Dialect::MariaDb
-            && policy.is_some_and(|policy| policy.isolation != Some(Isolation::ReadCommitted))
+            && is_transactional(handler)
+            && isolation(handler) != Some(Isolation::ReadCommitted)
             && shared.version.with(|version| version.is_none())
         {
             self.check_server().await?;
@@ -82,7 +85,7 @@ impl<H: Host> JobQueue for Lease<H> {
         while progress.start_round(shutdown) {
             let stats = &mut progress.stats;
             let claimed = self
-                .next_claim(finished, options.limit, pass.after(), stats)
+                .next_claim(finished, limit, pass.after(), stats)
                 .await?;
             finished = Vec::new();
             // Each reading of the clock adds states to a model check, so the last round makes none.
@@ -118,7 +121,7 @@ async fn process<H: Host, K>(
     // acknowledged.
     let mut outcome = Ok(());
     while outcome.is_ok()
-        && !shutdown.is_requested()
+        && starts_job(handler, shutdown)
         && let Some(mut delivery) = waiting.next()
     {
         if delivery.is_lost() {

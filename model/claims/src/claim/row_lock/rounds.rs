@@ -10,7 +10,7 @@ use tracing::debug_span;
 use super::{Ids, OpenTransaction, RowLock, RowLockBatch, Wanted};
 use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase};
-use crate::claim::handler::{AnyHandler, checked_policy, fail, handle};
+use crate::claim::handler::{AnyHandler, claim_limit, fail, handle, is_transactional};
 use crate::claim::pass::Pass;
 use crate::claim::settle::{Job, Settlement};
 use crate::claim::shutdown::Shutdown;
@@ -52,12 +52,8 @@ impl<H: Host> JobQueue for RowLock<H> {
         progress: &mut Progress,
     ) -> Result<(), ClaimError> {
         let shared = &self.shared;
-        let is_transactional = checked_policy(handler, &shared.table)?.is_some();
-        let limit = if is_transactional {
-            options.limit.min(1)
-        } else {
-            options.limit
-        };
+        let limit = claim_limit(handler, &shared.table, options)?;
+        let is_transactional = is_transactional(handler);
         let is_fifo = shared.sql_options.fifo.is_some();
         let mut pass = Pass::new(
             &shared.table,
