@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use rowlock_claims::claim::{Pool, RowLock, RowLockOptions, Table};
 use rowlock_model::{Dialect, ErrorClass, Host, QueryResult, Session, TransactionStatus, Value};
 use rowlock_real::server::{Flavor, MySqlServer};
 use rowlock_real::{LiveHost, LiveSession, MySqlTarget};
@@ -21,6 +22,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("named_time_zones", named_time_zones),
     ("builtins_are_listed", super::builtins::mysql),
     ("a_dropped_server_is_gone", dropped),
+    ("a_batch_waits_for_no_other_claim", batch_beside_a_claim),
 ];
 
 static SERVERS: Mutex<Vec<(Flavor, Arc<MySqlServer>)>> = Mutex::new(Vec::new());
@@ -336,4 +338,69 @@ fn dropped(flavor: Flavor) -> TestResult {
         .status()?;
     assert!(!alive.success());
     Ok(())
+}
+
+/// The batch has ten of eleven rows, for which the servers would scan the table if they were given
+/// a list of ids. Such a scan would time out on the row of the other claim.
+fn batch_beside_a_claim(flavor: Flavor) -> TestResult {
+    const PRIMARY: &str = "PRIMARY KEY (id))";
+    const UNIQUE: &str = "n INT AUTO_INCREMENT PRIMARY KEY, UNIQUE (id))";
+    const PARTITIONED: &str = "KEY (id)) PARTITION BY HASH (TO_DAYS(done_at)) PARTITIONS 2";
+    block_on(async {
+        let mut admin = session(flavor, "batches").await;
+        // The last value is the number of statements that acknowledge a single job.
+        for (keys, keeps_rows, has_database, singles) in [
+            (PRIMARY, false, true, 0),
+            (PRIMARY, true, true, 0),
+            (UNIQUE, false, true, 0),
+            (UNIQUE, true, true, 0),
+            (PRIMARY, false, false, 10),
+            (PARTITIONED, true, true, 10),
+        ] {
+            let case = format!("{keys}, keeps rows: {keeps_rows}, has database: {has_database}");
+            let ids = Vec::from_iter((1..=11).map(|id| format!("({id})")));
+            for sql in [
+                "DROP TABLE IF EXISTS job",
+                &format!("CREATE TABLE job (id BIGINT NOT NULL, done_at DATETIME, {keys}"),
+                &format!("INSERT INTO job (id) VALUES {}", ids.join(", ")),
+                "ANALYZE TABLE job",
+            ] {
+                run(&mut admin, sql).await;
+            }
+            let mut table = Table::new("job", "id").schema("batches");
+            if keeps_rows {
+                table = table.processed_at("done_at");
+            }
+            let target = if has_database {
+                target(flavor, "batches")
+            } else {
+                server(flavor).target()
+            };
+            let pool = Pool::new(LiveHost::new("worker", target), 1);
+            let queue = RowLock::open(pool, admin.dialect(), table, RowLockOptions::default())?;
+            let mut other = connect_to(flavor, "batches").await;
+            let isolation = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
+            for sql in [
+                isolation,
+                "BEGIN",
+                "SELECT id FROM job WHERE id = 1 FOR UPDATE",
+            ] {
+                run(&mut other, sql).await;
+            }
+
+            let mut batch = queue.claim(10).await?.expect("ten rows are free");
+            let result = batch.ack_batch(&Vec::from_iter(0..10)).await;
+            assert_eq!(result, Ok(()), "{case}");
+            let verb = if keeps_rows { "update" } else { "delete" };
+            let count = format!("SHOW SESSION STATUS LIKE 'Com_{verb}'");
+            let count = batch.session().expect("it is open").execute(&count, &[]);
+            let count = count.await?.rows[0][1].to_string();
+            assert_eq!(count, singles.to_string(), "{case}");
+            batch.commit().await?;
+            let left = run(&mut admin, "SELECT id FROM job WHERE done_at IS NULL").await;
+            assert_eq!(left.rows.concat(), [Value::Int(1)], "{case}");
+            run(&mut other, "ROLLBACK").await;
+        }
+        Ok(())
+    })
 }

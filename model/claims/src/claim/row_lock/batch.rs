@@ -1,6 +1,7 @@
 //! The jobs that one claim has locked, and the ways to store their outcomes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rowlock_model::{Dialect, Host};
 use tracing::debug_span;
@@ -10,8 +11,18 @@ use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase};
 use crate::claim::job_transaction::JobTransaction;
 use crate::claim::settle::{Job, Settlement, run_settlement};
-use crate::claim::statements::{MAX_BATCH_ROWS, ack_batch};
+use crate::claim::statements::{MAX_BATCH_ROWS, MAX_JOINED_ROWS, ack_batch};
 use crate::claim::trace::{self, settle_span, traced};
+
+/// The errors with which MySQL and MariaDB reject a write that joins a table with itself, before
+/// they change any row. The transaction stays open.
+const SELF_JOIN_REJECTED: [&str; 3] = [
+    // ER_NO_DB_ERROR: the aliases of a DELETE need a current database.
+    "1046", // ER_CANT_REOPEN_TABLE: the table is temporary.
+    "1137",
+    // ER_MULTI_UPDATE_KEY_CONFLICT: `processed_at` is part of the primary or the partitioning key.
+    "1706",
+];
 
 /// Jobs whose rows were locked by one claim, in a transaction that is still open. Each job is
 /// *settled* individually with an outcome, such as an acknowledgment or a retry, and all outcomes
@@ -96,9 +107,7 @@ impl<H: Host> RowLockBatch<H> {
                 Ok(None) => Ok(false),
                 Ok(Some(1)) => Ok(true),
                 Ok(Some(rows)) => Err(ClaimError::unexpected_row_count(rows)),
-                // Not ambiguous: nothing is stored before the commit, and a lost connection rolls
-                // back.
-                Err(error) => Err(ClaimError::Database(error)),
+                Err(error) => Err(ClaimError::before_commit(error)),
             }
         };
         match traced(span, write).await {
@@ -117,9 +126,9 @@ impl<H: Host> RowLockBatch<H> {
 
     /// Acknowledges the jobs at `indexes` in [`jobs`](Self::jobs). This takes effect on commit.
     ///
-    /// PostgreSQL needs one statement per 100 jobs. MySQL and MariaDB get one statement per job,
-    /// because they may scan a small table for a list of ids, and would then deadlock on the rows
-    /// of other claims.
+    /// PostgreSQL needs one statement per 100 jobs. MySQL and MariaDB need one per 20 jobs, which
+    /// joins the table with itself. They reject that statement in rare cases, for example if the
+    /// table is partitioned by its `processed_at` column. The queue then sends one statement per job.
     ///
     /// # Errors
     /// Same as [`settle`](Self::settle).
@@ -132,22 +141,26 @@ impl<H: Host> RowLockBatch<H> {
         }
         let rows = match self.shared.dialect {
             Dialect::Postgres => MAX_BATCH_ROWS,
-            _ => 1,
+            _ => MAX_JOINED_ROWS,
         };
         for indexes in indexes.chunks(rows) {
-            if let [index] = indexes {
-                self.settle(*index, Settlement::Ack).await?;
-            } else {
+            if indexes.len() > 1 && !self.shared.acks_one_by_one.load(Ordering::Relaxed) {
                 let span = debug_span!("ack_batch", jobs = indexes.len());
-                traced(span, self.ack_together(indexes)).await?;
+                if traced(span, self.ack_together(indexes)).await? {
+                    continue;
+                }
+            }
+            for index in indexes {
+                self.settle(*index, Settlement::Ack).await?;
             }
         }
         Ok(())
     }
 
     /// Acknowledges the jobs at `indexes` in one statement. The indexes must be distinct, and the
-    /// jobs must not have an outcome yet.
-    async fn ack_together(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
+    /// jobs must not have an outcome yet. Returns false, and changes no job, if the server does not
+    /// accept such a statement for this table.
+    async fn ack_together(&mut self, indexes: &[usize]) -> Result<bool, ClaimError> {
         let shared = &self.shared;
         let rows = indexes.len();
         let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
@@ -161,7 +174,12 @@ impl<H: Host> RowLockBatch<H> {
                 for index in indexes {
                     self.settled[*index] = Some(Settlement::Ack);
                 }
-                return Ok(());
+                return Ok(true);
+            }
+            Err(ClaimError::Database(error)) if SELF_JOIN_REJECTED.contains(&&*error.code) => {
+                self.open = Some(open);
+                shared.acks_one_by_one.store(true, Ordering::Relaxed);
+                return Ok(false);
             }
             Ok(result) if result.affected < rows as u64 => ClaimError::RowGone,
             Ok(result) => ClaimError::unexpected_row_count(result.affected),

@@ -14,6 +14,10 @@ use crate::claim::table::{ClaimStrategy, DeclarationError, Table};
 /// distinct statements that a connection prepares.
 pub(in crate::claim) const MAX_BATCH_ROWS: usize = 100;
 
+/// The maximum number of rows in the statement of [`ack_locked_rows`](SqlBuilder::ack_locked_rows).
+/// A join may have 61 tables, but the server's time per table grows with their number.
+pub(in crate::claim) const MAX_JOINED_ROWS: usize = 20;
+
 /// The name of the CTE with the ids that a statement acknowledges while it also claims. The prefix
 /// keeps the name from hiding the user's table.
 pub(super) const DONE: &str = "rowlock_done";
@@ -30,6 +34,8 @@ pub(in crate::claim) fn ack_batch(
     let mut w = builder.writer();
     if options.strategy == ClaimStrategy::Lease {
         builder.ack_leases(&mut w, rows);
+    } else if options.strategy == ClaimStrategy::RowLock && builder.is_innodb() {
+        builder.ack_locked_rows(&mut w, rows);
     } else {
         builder.finish_rows(&mut w);
         builder.where_all_held(&mut w, rows);
@@ -70,6 +76,36 @@ impl SqlBuilder<'_> {
                 w.raw(" RETURNING ").ident(id);
             }
         }
+    }
+
+    /// Writes the statement that acknowledges a batch of locked rows on MySQL and MariaDB. It must not
+    /// read any other row, because another claim may have locked that row until its handlers end.
+    ///
+    /// For a list of ids, or a join with a derived table of ids, the optimizer may prefer to scan a
+    /// small table, and `FORCE INDEX` would need the name of the index. The statement therefore joins
+    /// the table with itself, once for each row. A table whose unique key equals a constant is read
+    /// through that key before the optimizer compares any costs.
+    fn ack_locked_rows(&self, w: &mut SqlWriter, rows: usize) {
+        let aliases = Vec::from_iter((0..rows).map(|row| format!("job_{row}")));
+        let tables = |w: &mut SqlWriter| {
+            // If the id's index is not unique, this spares the optimizer the search for a join order.
+            w.list(" STRAIGHT_JOIN ", &aliases, |w, alias| {
+                self.table_name(w);
+                w.raw(" AS ").raw(alias);
+            });
+        };
+        if let Some(processed_at) = &self.table.processed_at {
+            tables(w.raw("UPDATE "));
+            w.raw(" SET ").list(", ", &aliases, |w, alias| {
+                self.now(w.column(alias, processed_at).raw(" = "));
+            });
+        } else {
+            tables(w.raw("DELETE ").raw(&aliases.join(", ")).raw(" FROM "));
+        }
+        w.raw(" WHERE ").list(" AND ", 0..rows, |w, row| {
+            w.column(&aliases[row], &self.table.id);
+            w.raw(" = ").arg(Arg::BatchId(row));
+        });
     }
 
     /// Writes the CTE [`DONE`], which acknowledges the finished jobs on PostgreSQL, and a comma.

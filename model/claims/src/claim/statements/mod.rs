@@ -23,7 +23,7 @@ use super::sql::{IdListStatement, Statement};
 use super::table::{ClaimStrategy, DeclarationError, Table};
 use super::token::{Clock, TokenRule};
 
-pub(super) use batch::{MAX_BATCH_ROWS, ack_batch};
+pub(super) use batch::{MAX_BATCH_ROWS, MAX_JOINED_ROWS, ack_batch};
 pub(super) use builder::SqlBuilder;
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;

@@ -1,5 +1,7 @@
 //! Tests of the statements that a batch acknowledgment sends to a fake server.
 
+use rowlock_model::ErrorClass;
+
 use super::*;
 use crate::fake::Call;
 
@@ -127,4 +129,83 @@ fn a_batch_is_split_at_its_size_limit_and_at_a_repeated_row() {
         vec![returning([2]), deleted(1)],
     );
     assert_eq!(results, [LOST, Ok(()), Ok(())]);
+}
+
+/// Twice claims `jobs` rows with row locks on MySQL, and acknowledges them as a batch. The fake
+/// server answers each self-join with `error`, if there is one. Returns the result of each batch and
+/// the requests that followed its claim.
+fn ack_locked(
+    table: Table,
+    jobs: i64,
+    error: Option<DbError>,
+) -> Vec<(Result<(), ClaimError>, Vec<String>)> {
+    let host = FakeHost::new(NOW, move |call: &Call| {
+        let joins = call.sql.matches("STRAIGHT_JOIN").count() as u64;
+        match (&error, call.sql.split(' ').next().unwrap()) {
+            (Some(error), _) if joins > 0 => Err(error.clone()),
+            (_, "SELECT") => returning(1..=jobs),
+            (_, verb) => Ok(affected(verb, joins + 1)),
+        }
+    });
+    host.set_dialect(Dialect::MySql);
+    let pool = Pool::new(host.clone(), 1);
+    let queue = RowLock::open(pool, Dialect::MySql, table, RowLockOptions::default()).unwrap();
+    host.run(async {
+        let mut batches = Vec::new();
+        for _ in 0..2 {
+            let mut batch = queue.claim(100).await.unwrap().unwrap();
+            host.take_log();
+            let result = batch.ack_batch(&Vec::from_iter(0..jobs as usize)).await;
+            batches.push((result, host.take_log()));
+            batch.release().await;
+        }
+        batches
+    })
+}
+
+#[test]
+fn mysql_finds_each_locked_row_of_a_batch_by_an_equality() {
+    let tables = "`job` AS job_0 STRAIGHT_JOIN `job` AS job_1";
+    let filter = "WHERE job_0.`id` = ? AND job_1.`id` = ?";
+    let table = Table::new("job", "id");
+    for (table, expected) in [
+        (
+            table.clone(),
+            format!("DELETE job_0, job_1 FROM {tables} {filter} [1, 2]"),
+        ),
+        (
+            table.processed_at("done"),
+            format!("UPDATE {tables} SET job_0.`done` = ?, job_1.`done` = ? {filter} ["),
+        ),
+    ] {
+        let (result, log) = ack_locked(table, 2, None).remove(0);
+        assert_eq!((result, log.len()), (Ok(()), 1));
+        assert!(log[0].contains(&expected), "{log:?}");
+        assert!(log[0].ends_with("1, 2]"), "{log:?}");
+    }
+}
+
+#[test]
+fn a_batch_of_locked_rows_is_split_at_the_size_limit_of_a_join() {
+    let (result, log) = ack_locked(Table::new("job", "id"), 41, None).remove(0);
+    assert_eq!(result, Ok(()));
+    let rows = log.iter().map(|request| request.matches('?').count());
+    assert_eq!(Vec::from_iter(rows), [20, 20, 1]);
+}
+
+#[test]
+fn a_rejected_self_join_is_replaced_and_is_not_sent_again() {
+    let error = DbError::new(ErrorClass::Other, "1046", "No database selected");
+    let batches = ack_locked(Table::new("job", "id"), 2, Some(error));
+    let outcomes = batches.into_iter().map(|(result, log)| (result, log.len()));
+    assert_eq!(Vec::from_iter(outcomes), [(Ok(()), 3), (Ok(()), 2)]);
+}
+
+#[test]
+fn any_other_error_of_a_self_join_rolls_the_batch_back() {
+    let error = DbError::new(ErrorClass::Deadlock, "1213", "Deadlock found");
+    for (result, log) in ack_locked(Table::new("job", "id"), 2, Some(error.clone())) {
+        assert_eq!(result, Err(ClaimError::Database(error.clone())));
+        assert_eq!(verbs(&log), ["DELETE", "ROLLBACK"]);
+    }
 }

@@ -34,7 +34,7 @@ fn answer(sql: &str, limit: u32) -> QueryResult {
     } else {
         affected(
             "OK",
-            if sql.contains(" IN (") {
+            if sql.contains(" IN (") || sql.contains("STRAIGHT_JOIN") {
                 limit.into()
             } else {
                 1
@@ -142,7 +142,7 @@ fn a_further_round_costs_these_requests_and_commits() {
     // The requests are those for a batch of 1 and for a batch of 10.
     for (dialect, strategy, requests, commits) in [
         (Postgres, Strategy::RowLock, [3, 3], 1),
-        (MySql, Strategy::RowLock, [3, 12], 1),
+        (MySql, Strategy::RowLock, [3, 3], 1),
         (Postgres, Strategy::Lease, [1, 1], 1),
         (MySql, Strategy::Lease, [5, 5], 1),
         (Postgres, Strategy::Advisory, [3, 3], 1),
