@@ -10,7 +10,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use rowlock_model::{
-    BatchResult, Column, DbError, Dialect, Elapsed, Host, QueryResult, Row, Session, Task, Value,
+    BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Host, QueryResult, Row, Session,
+    Task, Value,
 };
 
 /// A call to the fake server: a statement, or the opening or closing of a session.
@@ -19,6 +20,9 @@ pub(crate) struct Call {
     /// The zero-based index of the call, counting connects.
     pub(crate) number: usize,
     pub(crate) sql: String,
+    pub(crate) args: Vec<Value>,
+    /// The limit on the wait for the reply, if the caller has requested one.
+    pub(crate) limit: Option<Duration>,
 }
 
 /// The result of a call and the delay before it arrives.
@@ -106,7 +110,13 @@ impl FakeHost {
         lock(&self.state).dialect = Some(dialect);
     }
 
-    fn call(&self, session: usize, sql: &str, args: &[Value]) -> (FakeResponse, i64) {
+    fn call(
+        &self,
+        session: usize,
+        sql: &str,
+        args: &[Value],
+        limit: Option<Duration>,
+    ) -> (FakeResponse, i64) {
         let call = {
             let mut state = lock(&self.state);
             state.calls += 1;
@@ -122,6 +132,8 @@ impl FakeHost {
         let call = Call {
             number: call,
             sql: sql.to_owned(),
+            args: args.to_vec(),
+            limit,
         };
         let response = (lock(&self.responder))(&call);
         let after = i64::try_from(response.delay.as_micros()).unwrap();
@@ -248,6 +260,8 @@ impl Wake for Flag {
 pub(crate) struct FakeSession {
     host: FakeHost,
     number: usize,
+    /// The limit for the next request.
+    limit: Option<Duration>,
 }
 
 impl Drop for FakeSession {
@@ -263,22 +277,29 @@ impl Session for FakeSession {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let (response, until) = self.host.call(self.number, sql, args);
+        let (response, until) = self.host.call(self.number, sql, args, self.limit.take());
         self.host.wait(until).await;
         response.result
     }
 
     /// Treats the whole script as a single statement.
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        let result = self.execute(sql, &[]).await?;
-        Ok(BatchResult {
-            replies: vec![result],
-            ..BatchResult::default()
-        })
+        let mut batch = BatchResult::default();
+        match self.execute(sql, &[]).await {
+            Ok(result) => batch.replies.push(result),
+            Err(error) if error.class == ErrorClass::ConnectionLost => return Err(error),
+            Err(error) => batch.error = Some(error),
+        }
+        Ok(batch)
+    }
+
+    /// Only records the limit in the next [`Call`]. The responder decides whether it passes.
+    fn limit_next_request(&mut self, limit: Duration) {
+        self.limit = Some(limit);
     }
 
     async fn close(self) -> Result<(), DbError> {
-        let (response, until) = self.host.call(self.number, "close", &[]);
+        let (response, until) = self.host.call(self.number, "close", &[], self.limit);
         self.host.wait(until).await;
         response.result.map(drop)
     }
@@ -317,13 +338,14 @@ impl Host for FakeHost {
             state.sessions += 1;
             state.sessions
         };
-        let (response, until) = self.call(number, "connect", &[]);
+        let (response, until) = self.call(number, "connect", &[], None);
         self.wait(until).await;
         response.result?;
         lock(&self.state).open += 1;
         Ok(FakeSession {
             host: self.clone(),
             number,
+            limit: None,
         })
     }
 
@@ -338,13 +360,19 @@ impl Host for FakeHost {
 
     async fn timeout<F: Future + Send>(
         &self,
-        _duration: Duration,
+        duration: Duration,
         future: F,
     ) -> Result<F::Output, Elapsed>
     where
         F::Output: Send,
     {
-        Ok(future.await)
+        let mut future = pin!(future);
+        let mut timer = pin!(self.sleep(duration));
+        poll_fn(|context| match future.as_mut().poll(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => timer.as_mut().poll(context).map(|()| Err(Elapsed)),
+        })
+        .await
     }
 
     fn spawn<T: Send + 'static>(
@@ -401,5 +429,14 @@ pub(crate) fn rows(columns: &[&str], rows: &[&[Value]]) -> QueryResult {
         rows: rows.iter().map(|row| Row::from(row.to_vec())).collect(),
         affected: rows.len() as u64,
         ..QueryResult::tag("SELECT")
+    }
+}
+
+/// Returns an error of MySQL or MariaDB with this number and SQLSTATE.
+pub(crate) fn mysql_error(number: u16, sqlstate: &str) -> DbError {
+    let class = ErrorClass::from_errno(number, sqlstate);
+    DbError {
+        state: sqlstate.as_bytes().try_into().ok(),
+        ..DbError::new(class, &number.to_string(), "the message")
     }
 }

@@ -32,10 +32,7 @@ use crate::sync::{Mutex as AsyncMutex, Semaphore};
 use crate::token::Token;
 
 fn token(expiry_micros: i64) -> Token {
-    Token {
-        expiry_micros,
-        fence: None,
-    }
+    Token::written(expiry_micros, None)
 }
 
 /// The server's view of a row: its lease expiry and how many times it was settled.
@@ -61,7 +58,7 @@ fn extension_against_settlement(reply_lost: bool) {
             let slots = Arc::clone(&slots);
             let row = Arc::clone(&row);
             thread::spawn(move || {
-                let Some(extension) = slots.begin_extend(key, 20) else {
+                let Some(extension) = slots.begin_extend(key, |held| held) else {
                     return;
                 };
                 let hit = {
@@ -78,7 +75,7 @@ fn extension_against_settlement(reply_lost: bool) {
                 };
                 match (reply_lost, hit) {
                     (true, _) => drop(extension),
-                    (false, true) => extension.succeeded(),
+                    (false, true) => extension.held_with(token(20)),
                     (false, false) => extension.lost(),
                 }
             })
@@ -115,7 +112,7 @@ fn loom_lost_lease_is_seen_by_the_settlement_that_waits() {
     loom::model(|| {
         let slots = Arc::new(Slots::default());
         let key = slots.insert(Value::Int(1), token(10));
-        let extension = slots.begin_extend(key, 20).unwrap();
+        let extension = slots.begin_extend(key, |held| held).unwrap();
         let settler = {
             let slots = Arc::clone(&slots);
             thread::spawn(move || block_on(slots.begin_settle(key)).is_err())
@@ -134,8 +131,8 @@ fn loom_nonblocking_settlement_is_not_undone_by_renewal() {
         let heartbeat = {
             let slots = Arc::clone(&slots);
             thread::spawn(move || {
-                if let Some(extension) = slots.begin_extend(key, 20) {
-                    extension.succeeded();
+                if let Some(extension) = slots.begin_extend(key, |held| held) {
+                    extension.held_with(token(20));
                 }
             })
         };
@@ -157,7 +154,7 @@ fn loom_reused_slot_is_not_affected_by_earlier_round() {
             let slots = Arc::clone(&slots);
             thread::spawn(move || {
                 for key in slots.held_keys() {
-                    if let Some(extension) = slots.begin_extend(key, 20) {
+                    if let Some(extension) = slots.begin_extend(key, |held| held) {
                         // A renewal uses the token of the row that currently occupies the slot, or
                         // does not run.
                         let old = extension.id == Value::Int(1);

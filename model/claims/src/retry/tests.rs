@@ -1,5 +1,5 @@
 use super::*;
-use crate::fake::{Call, FakeHost, FakeSession, affected};
+use crate::fake::{Call, FakeHost, FakeResponse, FakeSession, affected};
 
 fn serialization() -> DbError {
     DbError::postgres(
@@ -177,6 +177,7 @@ fn ignored_conflict_is_retried_when_server_continues() {
             &[
                 "START TRANSACTION",
                 "UPDATE account",
+                "SAVEPOINT rowlock_probe; RELEASE SAVEPOINT rowlock_probe",
                 "INSERT entry",
                 "ROLLBACK",
             ],
@@ -326,4 +327,30 @@ fn error_detail_is_shown_for_conflicts_but_not_constraints() {
          (Reason code: Canceled on identification as a pivot.)"
     );
     assert!(!text("23505", "Key (mail)=(a@b) already exists.").contains("a@b"));
+}
+
+#[test]
+fn a_loop_that_is_dropped_in_a_transaction_rolls_back() {
+    for (mutation, last) in [
+        (None, "1 ROLLBACK"),
+        (Some(Mutation::NoRollbackOnDrop), "1 INSERT entry"),
+    ] {
+        let host = FakeHost::new(0, |call: &Call| FakeResponse {
+            result: Ok(QueryResult::default()),
+            delay: Duration::from_secs(if call.sql == "INSERT entry" { 60 } else { 0 }),
+        });
+        let policy = RetryPolicy {
+            mutation,
+            ..RetryPolicy::default()
+        };
+        host.run(async {
+            let mut session = host.connect().await.unwrap();
+            let mut work = Deposit::default();
+            let attempts = transaction(&host, &mut session, &policy, None, &mut work);
+            host.timeout(Duration::from_secs(1), attempts)
+                .await
+                .unwrap_err();
+        });
+        assert_eq!(host.take_log().last().unwrap(), last);
+    }
 }

@@ -1,7 +1,5 @@
 //! Tests of the statements that a batch acknowledgment sends to a fake server.
 
-use rowlock_model::ErrorClass;
-
 use super::*;
 use crate::fake::Call;
 
@@ -64,14 +62,15 @@ const UNKNOWN: Result<(), Recovery> = Err(Recovery::MaybeRedelivered);
 fn one_statement_checks_each_token_and_locks_in_id_order() {
     let (results, log) = ack(Dialect::Postgres, &[2, 1], vec![returning([1])]);
     assert_eq!(results, [LOST, Ok(())]);
+    let range = "2026-11-30 12:00:31+00, 2026-11-30 12:00:31.111111+00";
     assert_eq!(
-        log.concat().replace('"', ""),
+        log.concat().replace('"', "").replace(range, "range"),
         "1 WITH held AS (SELECT id FROM job WHERE id IN ($1, $2) \
-         AND CASE WHEN until IS NULL THEN FALSE \
-         WHEN id = $1 THEN attempt = $3 WHEN id = $2 THEN attempt = $4 END \
+         AND CASE WHEN id = $1 THEN attempt = $3 AND until BETWEEN $4 AND $5 \
+         WHEN id = $2 THEN attempt = $6 AND until BETWEEN $7 AND $8 END \
          ORDER BY id FOR UPDATE), \
          done AS (DELETE FROM job WHERE id IN (SELECT id FROM held) RETURNING id) \
-         SELECT id FROM done ORDER BY id [2, 1, 21, 11]"
+         SELECT id FROM done ORDER BY id [2, 1, 21, range, 11, range]"
     );
 }
 
@@ -195,7 +194,7 @@ fn a_batch_of_locked_rows_is_split_at_the_size_limit_of_a_join() {
 
 #[test]
 fn a_rejected_self_join_is_replaced_and_is_not_sent_again() {
-    let error = DbError::new(ErrorClass::Other, "1046", "No database selected");
+    let error = mysql_error(1046, "3D000");
     let batches = ack_locked(Table::new("job", "id"), 2, Some(error));
     let outcomes = batches.into_iter().map(|(result, log)| (result, log.len()));
     assert_eq!(Vec::from_iter(outcomes), [(Ok(()), 3), (Ok(()), 2)]);
@@ -203,7 +202,7 @@ fn a_rejected_self_join_is_replaced_and_is_not_sent_again() {
 
 #[test]
 fn any_other_error_of_a_self_join_rolls_the_batch_back() {
-    let error = DbError::new(ErrorClass::Deadlock, "1213", "Deadlock found");
+    let error = mysql_error(1213, "40001");
     for (result, log) in ack_locked(Table::new("job", "id"), 2, Some(error.clone())) {
         assert_eq!(result, Err(ClaimError::Database(error.clone())));
         assert_eq!(verbs(&log), ["DELETE", "ROLLBACK"]);

@@ -126,6 +126,7 @@ fn lease(host: &FakeHost, dialect: Dialect, fifo: Option<FifoGuard>) -> Lease<Fa
         ..LeaseOptions::default()
     };
     let table = table().locked_until("until").dead_letter_table("dead");
+    host.set_dialect(dialect);
     Lease::open(Pool::new(host.clone(), 1), dialect, table, options).unwrap()
 }
 
@@ -257,7 +258,7 @@ fn dead_letters_are_copied_and_deleted_in_one_transaction() {
         let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
         delivery.settle(Settlement::DeadLetter).await.unwrap();
     });
-    assert_eq!(steps(&host)[4..], ["BEGIN", "copy", "DELETE", "COMMIT"]);
+    assert_eq!(steps(&host)[4..], ["START", "copy", "DELETE", "COMMIT"]);
 }
 
 #[test]
@@ -294,11 +295,11 @@ fn renewal_affecting_no_row_is_rechecked_on_mysql() {
     for (dialect, still_there, lost) in [
         (Dialect::MySql, true, false),
         (Dialect::MariaDb, false, true),
-        (Dialect::Sqlite, true, true),
+        (Dialect::Sqlite, false, true),
     ] {
         let host = FakeHost::new(NOW, move |call: &Call| {
             let claimed = rows(&["id", "attempt"], &[&[7.into(), 1.into()]]);
-            let proof = call.sql.starts_with("SELECT `id` FROM");
+            let proof = call.sql.replace('"', "`").starts_with("SELECT `id` FROM");
             Ok::<QueryResult, DbError>(match call.sql.split(' ').next() {
                 Some("SELECT") if proof && !still_there => rows(&["id"], &[]),
                 Some("SELECT") => claimed,

@@ -7,7 +7,9 @@ use super::*;
 use crate::fake::{Call, FakeResponse};
 
 /// Returns a fake server with one job. `fail` can override any response.
-fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) -> FakeHost {
+pub(super) fn server(
+    mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static,
+) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| {
             let result = match call.sql.split(' ').next() {
@@ -23,7 +25,7 @@ fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) 
     })
 }
 
-fn open(host: &FakeHost, options: LeaseOptions) -> Lease<FakeHost> {
+pub(super) fn open(host: &FakeHost, options: LeaseOptions) -> Lease<FakeHost> {
     let table = small_table().locked_until("until");
     Lease::open(
         Pool::new(host.clone(), 4),
@@ -79,13 +81,16 @@ fn claim_and_ack() {
 }
 
 #[test]
-fn a_fenced_token_is_the_count_after_the_claim() {
+fn a_fenced_token_is_the_count_after_the_claim_and_the_range_of_its_expiry() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, LeaseOptions::default());
         queue.claim(1).await.unwrap()[0].ack().await.unwrap();
     });
-    assert_eq!(args(host.take_log().last().unwrap()), "7, 2");
+    assert_eq!(
+        args(host.take_log().last().unwrap()),
+        "7, 2, 2026-11-30 12:00:31+00, 2026-11-30 12:00:31.111111+00"
+    );
 }
 
 #[test]
@@ -246,7 +251,11 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
             queue.claim(1).await.unwrap()[0].ack().await
         });
         assert_eq!(result.map_err(|error| error.recovery()), expected);
-        assert_eq!(args(host.take_log().last().unwrap()), "7, 2");
+        // The range leaves out the whole second, which a later claim could have stored too.
+        assert_eq!(
+            args(host.take_log().last().unwrap()),
+            "7, 2, 2026-11-30 12:00:31.000001+00, 2026-11-30 12:00:31.111111+00"
+        );
     }
 }
 
@@ -262,7 +271,8 @@ fn dropped_delivery_is_released_in_background() {
     assert_eq!(
         log[2],
         "1 UPDATE \"job\" SET \"until\" = NULL \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IS NOT NULL [7, 2]"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4 \
+         [7, 2, 2026-11-30 12:00:31+00, 2026-11-30 12:00:31.111111+00]"
     );
 }
 
@@ -304,7 +314,8 @@ fn an_extension_that_fails_keeps_the_old_token() {
         host.run(async {
             let queue = open(&host, expiry_token_options());
             let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
-            host.sleep(Duration::from_secs(16)).await;
+            // The renewal has failed, and is not yet tried again.
+            host.sleep(Duration::from_millis(15_100)).await;
             delivery.ack().await.unwrap();
         });
         let log = host.take_log();

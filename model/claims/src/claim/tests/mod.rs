@@ -2,8 +2,12 @@
 
 mod advisory;
 mod batch;
+mod error;
 mod fifo;
+mod handler;
+mod heartbeat;
 mod lease;
+mod order;
 mod rounds;
 mod row_lock;
 mod slots;
@@ -14,7 +18,7 @@ mod worker;
 use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 
 use super::*;
-use crate::fake::{FakeHost, affected, rows};
+use crate::fake::{FakeHost, affected, mysql_error, rows};
 
 /// Microseconds per second.
 const SECOND: i64 = 1_000_000;

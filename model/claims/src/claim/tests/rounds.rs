@@ -9,10 +9,11 @@ use crate::fake::Call;
 use crate::sync::Lock;
 use ClaimStrategy as Strategy;
 
-const STRATEGIES: [Strategy; 3] = [Strategy::RowLock, Strategy::Lease, Strategy::Advisory];
+pub(super) const STRATEGIES: [Strategy; 3] =
+    [Strategy::RowLock, Strategy::Lease, Strategy::Advisory];
 
 /// Returns the result of `sql` on a server where each claim finds the jobs from 1 to `limit`.
-fn answer(sql: &str, limit: u32) -> QueryResult {
+pub(super) fn answer(sql: &str, limit: u32) -> QueryResult {
     let jobs = |rest: &[Value]| {
         Vec::from_iter((1..=limit).map(|id| [&[Value::Int(id.into())], rest].concat()))
     };

@@ -8,10 +8,7 @@ use super::*;
 use crate::claim::slot::{Lost, Slots};
 
 fn token(expiry_micros: i64) -> Token {
-    Token {
-        expiry_micros,
-        fence: Some(2),
-    }
+    Token::written(expiry_micros, Some(2))
 }
 
 #[test]
@@ -19,12 +16,12 @@ fn settlement_uses_token_left_by_renewal() {
     for (succeeded, left) in [(true, 20), (false, 10)] {
         let slots = Slots::default();
         let key = slots.insert(Value::Int(1), token(10));
-        let extension = slots.begin_extend(key, 20).unwrap();
+        let extension = slots.begin_extend(key, |held| held).unwrap();
         let mut settle = pin!(slots.begin_settle(key));
         let mut context = Context::from_waker(Waker::noop());
         assert!(settle.as_mut().poll(&mut context).is_pending());
         if succeeded {
-            extension.succeeded();
+            extension.held_with(token(20));
         } else {
             // The statement failed, so its outcome is unknown.
             drop(extension);
@@ -40,9 +37,9 @@ fn settlement_uses_token_left_by_renewal() {
 fn lost_slot_fails_every_later_use() {
     let slots = Slots::default();
     let key = slots.insert(Value::Int(1), token(10));
-    slots.begin_extend(key, 20).unwrap().lost();
+    slots.begin_extend(key, |held| held).unwrap().lost();
     assert!(slots.is_lost(key));
-    assert!(slots.begin_extend(key, 30).is_none());
+    assert!(slots.begin_extend(key, |held| held).is_none());
     assert_eq!(slots.begin_settle_nowait(key).unwrap_err(), Lost);
 }
 
@@ -50,10 +47,10 @@ fn lost_slot_fails_every_later_use() {
 fn nowait_settlement_uses_held_token() {
     let slots = Slots::default();
     let key = slots.insert(Value::Int(1), token(10));
-    let extension = slots.begin_extend(key, 20).unwrap();
+    let extension = slots.begin_extend(key, |held| held).unwrap();
     let settling = slots.begin_settle_nowait(key).unwrap();
     assert_eq!(settling.token, token(10));
-    extension.succeeded();
+    extension.held_with(token(20));
     // The renewal ended during a settlement and must not overwrite its state.
     assert!(slots.held_keys().is_empty());
     drop(settling);

@@ -6,8 +6,8 @@ use super::*;
 use crate::claim::settle::Settlement;
 use crate::claim::sql::{Params, Statement};
 use crate::claim::statements::{
-    AdvisoryStatements, LeaseClaim, LeaseStatements, RowLockStatements, SettlementStatements,
-    SqlOptions,
+    AdvisoryStatements, LeaseClaim, LeaseStatements, OrderedQuery, RowLockStatements,
+    SettlementStatements, SqlOptions,
 };
 
 /// Returns the SQL of a statement with a limit of seven rows.
@@ -17,6 +17,12 @@ fn text(statement: &Statement) -> String {
         ..Params::default()
     };
     statement.text(&params).into_owned()
+}
+
+/// Returns the SQL of a claim that needs only one query.
+fn only(query: &OrderedQuery) -> String {
+    assert_eq!(query.rest, None);
+    text(&query.first)
 }
 
 fn lease(table: &Table, options: SqlOptions) -> LeaseStatements {
@@ -42,7 +48,7 @@ fn expiry() -> SqlOptions {
 fn claim(statements: &LeaseStatements) -> String {
     match &statements.claim {
         LeaseClaim::Single(claim) => text(claim),
-        LeaseClaim::Stamped { lock, stamp } => panic!("{} and {}", text(lock), stamp.sql(1)),
+        LeaseClaim::Stamped { lock, stamp } => panic!("{lock:?} and {}", stamp.sql(1)),
     }
 }
 
@@ -61,7 +67,7 @@ fn settle(statements: &LeaseStatements, settlement: Settlement) -> String {
 fn a_row_lock_claim_with_every_role() {
     let statements = RowLockStatements::new(Dialect::Postgres, &full_table(), locking()).unwrap();
     assert_eq!(
-        text(&statements.claim),
+        only(&statements.claim),
         "SELECT \"id\", \"priority\", \"due\", \"attempt\", \"body\" FROM \"job\" \
          WHERE \"kind\" = $1 AND \"done_at\" IS NULL AND (\"due\" IS NULL OR \"due\" <= $2) \
          ORDER BY \"priority\", \"due\", \"id\" LIMIT 7 FOR UPDATE SKIP LOCKED"
@@ -143,23 +149,27 @@ fn settlement_checks_the_token() {
         "DELETE FROM \"job\" WHERE \"id\" = $1 AND \"until\" = $2"
     );
     assert_eq!(
-        text(&weak.extend),
-        "UPDATE \"job\" SET \"until\" = $1 WHERE \"id\" = $2 AND \"until\" = $3"
+        text(&weak.renewal.extend),
+        "UPDATE \"job\" SET \"until\" = $1 WHERE \"id\" = (SELECT \"id\" FROM \"job\" \
+         WHERE \"id\" = $2 AND \"until\" = $3 FOR NO KEY UPDATE SKIP LOCKED)"
     );
     let safe = lease(&table, fenced());
     assert_eq!(
         settle(&safe, Settlement::Ack),
-        "DELETE FROM \"job\" WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IS NOT NULL"
+        "DELETE FROM \"job\" \
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4"
     );
     assert_eq!(
         settle(&safe, Settlement::Retry),
         "UPDATE \"job\" SET \"until\" = NULL \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IS NOT NULL"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4"
     );
     assert_eq!(
-        text(&safe.extend),
+        text(&safe.renewal.extend),
         "UPDATE \"job\" SET \"until\" = greatest(\"until\", $1) \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IS NOT NULL"
+         WHERE \"id\" = (SELECT \"id\" FROM \"job\" \
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" BETWEEN $4 AND $5 \
+         FOR NO KEY UPDATE SKIP LOCKED)"
     );
 }
 
@@ -170,12 +180,12 @@ fn a_finished_row_loses_its_lease_and_keeps_its_attempts() {
     assert_eq!(
         settle(&texts, Settlement::Drop),
         "UPDATE \"job\" SET \"done_at\" = $1, \"until\" = NULL \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IS NOT NULL"
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" BETWEEN $4 AND $5"
     );
     assert_eq!(
         settle(&texts, Settlement::RetryAfter(Duration::ZERO)),
         "UPDATE \"job\" SET \"due\" = $1, \"until\" = NULL \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IS NOT NULL"
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" BETWEEN $4 AND $5"
     );
 }
 
@@ -187,15 +197,15 @@ fn dead_letters_move_in_one_statement_or_change_their_group() {
     assert_eq!(
         settle(&lease(&moved, fenced()), Settlement::DeadLetter),
         "WITH gone AS (DELETE FROM \"job\" \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IS NOT NULL \
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4 \
          RETURNING \"id\", \"body\") \
          INSERT INTO \"dead \"\"job\"\"\" (\"id\", \"body\") SELECT \"id\", \"body\" FROM gone"
     );
     let group = full_table().locked_until("until").dead_letter_group("dead");
     assert_eq!(
         settle(&lease(&group, fenced()), Settlement::DeadLetter),
-        "UPDATE \"job\" SET \"kind\" = $1, \"until\" = NULL \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IS NOT NULL"
+        "UPDATE \"job\" SET \"kind\" = 'dead', \"until\" = NULL \
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4"
     );
 }
 
@@ -213,7 +223,7 @@ fn separate_fence_is_incremented_with_attempt() {
     assert_eq!(
         settle(&texts, Settlement::Ack),
         "DELETE FROM \"work\".\"job\" \
-         WHERE \"id\" = $1 AND \"claims\" = $2 AND \"until\" IS NOT NULL"
+         WHERE \"id\" = $1 AND \"claims\" = $2 AND \"until\" BETWEEN $3 AND $4"
     );
 }
 
@@ -246,8 +256,14 @@ fn mutations_inject_their_bugs() {
         "DELETE FROM \"job\" WHERE \"id\" = $1"
     );
     assert_eq!(
-        text(&mutated(Mutation::ExtendWithoutToken).extend),
-        "UPDATE \"job\" SET \"until\" = greatest(\"until\", $1) WHERE \"id\" = $2"
+        text(&mutated(Mutation::ExtendWithoutToken).renewal.extend),
+        "UPDATE \"job\" SET \"until\" = greatest(\"until\", $1) WHERE \"id\" = (SELECT \"id\" \
+         FROM \"job\" WHERE \"id\" = $2 FOR NO KEY UPDATE SKIP LOCKED)"
+    );
+    assert!(text(&mutated(Mutation::RenewalWaits).renewal.extend).ends_with("FOR NO KEY UPDATE)"));
+    assert!(
+        settle(&mutated(Mutation::TokenWithoutExpiry), Settlement::Ack)
+            .ends_with("AND \"attempt\" = $2 AND \"until\" IS NOT NULL")
     );
     assert!(
         claim(&mutated(Mutation::ClaimWithoutLease))
@@ -275,12 +291,26 @@ fn mysql_and_mariadb_lock_then_stamp() {
         let LeaseClaim::Stamped { lock, stamp } = &statements.claim else {
             panic!("expected a two-statement claim");
         };
+        let claimable = "FROM `job` WHERE `kind` = ? AND `done_at` IS NULL \
+                         AND (`due` IS NULL OR `due` <= ?) AND (`until` IS NULL OR `until` <= ?)";
+        let is_most_urgent =
+            format!("(`priority` <=> (SELECT `priority` {claimable} ORDER BY `priority` LIMIT 1))");
+        let query = |part: &str| {
+            format!(
+                "SELECT `id`, `priority`, `due`, `attempt`, `body` {claimable} \
+                 AND ({part} {is_most_urgent}) \
+                 ORDER BY `priority`, `due`, `id` LIMIT ? FOR UPDATE SKIP LOCKED"
+            )
+        };
+        assert_eq!(text(&lock.first), query("`due` IS NOT NULL AND"));
         assert_eq!(
-            text(lock),
-            "SELECT `id`, `priority`, `due`, `attempt`, `body` FROM `job` \
-             WHERE `kind` = ? AND `done_at` IS NULL AND (`due` IS NULL OR `due` <= ?) \
-             AND (`until` IS NULL OR `until` <= ?) \
-             ORDER BY `priority`, `due`, `id` LIMIT ? FOR UPDATE SKIP LOCKED"
+            lock.rest.as_ref().map(text),
+            Some(query("`due` IS NULL OR NOT"))
+        );
+        assert_eq!(
+            statements.renewal.try_lock.as_ref().map(text).unwrap(),
+            "SELECT `id` FROM `job` WHERE `id` = ? AND `attempt` = ? \
+             AND `until` BETWEEN ? AND ? FOR UPDATE SKIP LOCKED"
         );
         assert_eq!(
             stamp.sql(1),
@@ -293,9 +323,9 @@ fn mysql_and_mariadb_lock_then_stamp() {
              WHERE target.`id` IN (?, ?, ?) AND (`until` IS NULL OR `until` <= ?)"
         );
         assert_eq!(
-            text(&statements.verify),
+            text(&statements.renewal.verify),
             "SELECT `id` FROM `job` WHERE `id` = ? AND `attempt` = ? \
-             AND `until` IS NOT NULL FOR UPDATE"
+             AND `until` BETWEEN ? AND ? FOR UPDATE"
         );
         let moved = small_table()
             .locked_until("until")
@@ -352,7 +382,7 @@ fn fifo_queue_locks_only_its_head_under_a_guard() {
     let table = Table::new("job", "id").group("kind").schema("work");
     let statements = new(Dialect::Postgres, &table, FifoGuard::Lock).unwrap();
     assert_eq!(
-        text(&statements.claim),
+        only(&statements.claim),
         "SELECT \"id\" FROM \"work\".\"job\" WHERE \"id\" = (SELECT \"id\" \
          FROM \"work\".\"job\" WHERE \"kind\" = $1 ORDER BY \"id\" LIMIT 1) \
          AND \"kind\" = $1 ORDER BY \"id\" LIMIT 7 FOR UPDATE SKIP LOCKED"
@@ -369,11 +399,11 @@ fn fifo_queue_locks_only_its_head_under_a_guard() {
         .unwrap();
     assert_eq!(
         text(&guard.acquire),
-        "SELECT GET_LOCK(SHA2(CONCAT(DATABASE(), '.', ?), 256), 0) AS free"
+        "SELECT GET_LOCK(SHA2(CONCAT(?, '.', ?), 256), 0) AS free"
     );
     assert_eq!(
         text(&guard.release.unwrap()),
-        "SELECT RELEASE_LOCK(SHA2(CONCAT(DATABASE(), '.', ?), 256)) AS free"
+        "SELECT RELEASE_LOCK(SHA2(CONCAT(?, '.', ?), 256)) AS free"
     );
     let counts = new(Dialect::MariaDb, &table, FifoGuard::Counts).unwrap();
     assert_eq!(
@@ -427,7 +457,7 @@ fn advisory_claim_selects_locks_and_updates_a_row() {
         .advisory_lock("it's {tenant}-{id}");
     let statements = advisory(Dialect::Postgres, &table, true);
     assert_eq!(
-        text(&statements.candidates),
+        only(&statements.candidates),
         "SELECT row_id, row_key FROM (SELECT \"id\" AS row_id, \
          concat('it''s ', \"tenant\", '-', \"id\") AS row_key FROM \"job\" \
          WHERE \"kind\" = $1 ORDER BY \"id\" OFFSET 0) AS candidate \
@@ -447,11 +477,11 @@ fn advisory_claim_selects_locks_and_updates_a_row() {
          WHERE \"id\" = $1 AND \"kind\" = $2 \
          RETURNING \"id\", \"attempt\" - 1 AS \"attempt\", \"body\""
     );
-    // Holding the lock proves ownership. A retry writes nothing, because the claim already counted
-    // the attempt.
+    // The attempt tells the row from one that has replaced it. A retry writes nothing, because the
+    // claim already counted the attempt.
     assert_eq!(
         texts(&statements.settle, Settlement::Ack),
-        "DELETE FROM \"job\" WHERE \"id\" = $1"
+        "DELETE FROM \"job\" WHERE \"id\" = $1 AND \"attempt\" = $2"
     );
     assert_eq!(texts(&statements.settle, Settlement::Retry), "");
 }
@@ -460,10 +490,18 @@ fn advisory_claim_selects_locks_and_updates_a_row() {
 fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
     let table = small_table().advisory_lock("{tenant}");
     let statements = advisory(Dialect::MySql, &table, true);
-    let name = "CAST(CONCAT(LOWER(DATABASE()), '.', CONCAT_WS('', `tenant`)) AS CHAR)";
-    let name = format!("IF(CHAR_LENGTH({name}) <= 64, {name}, SHA2({name}, 256))");
+    let bytes = "CONCAT(LOWER(DATABASE()), '.', CONCAT_WS('', `tenant`))";
+    let name = format!("CAST({bytes} AS CHAR)");
+    let hash = format!("COALESCE(SHA2({name}, 256), SHA2({bytes}, 256))");
+    // MariaDB accepts every character, so only the length decides there.
+    let on_mariadb = only(&advisory(Dialect::MariaDb, &table, false).candidates);
+    assert!(on_mariadb.contains(&format!("IF(CHAR_LENGTH({name}) <= 64, {name}, {hash})")));
+    let name = format!(
+        "IF(CHAR_LENGTH({name}) <= 64 \
+         AND LENGTH(CONVERT({name} USING utf8mb3)) = LENGTH({name}), {name}, {hash})"
+    );
     assert_eq!(
-        text(&statements.candidates),
+        only(&statements.candidates),
         format!(
             "SELECT `id` AS row_id, {name} AS row_key FROM `job` \
              WHERE IS_USED_LOCK({name}) IS NULL ORDER BY `id` LIMIT ?"
@@ -488,7 +526,7 @@ fn keys_on_sqlite_are_locked_in_the_process() {
     let table = small_table().advisory_lock("t{tenant}");
     let statements = advisory(Dialect::Sqlite, &table, true);
     assert_eq!(
-        text(&statements.candidates),
+        only(&statements.candidates),
         "SELECT \"id\" AS row_id, '' || 't' || coalesce(\"tenant\", '') AS row_key \
          FROM \"job\" ORDER BY \"id\" LIMIT ?"
     );
@@ -529,5 +567,94 @@ fn advisory_keys_are_checked() {
     assert_eq!(
         small_table().advisory_lock("a").strategy(),
         ClaimStrategy::Advisory
+    );
+}
+
+#[test]
+fn a_lock_name_begins_with_the_schema_if_the_table_has_one() {
+    let fifo = SqlOptions {
+        fifo: Some(FifoGuard::Lock),
+        ..locking()
+    };
+    for dialect in [Dialect::MySql, Dialect::MariaDb] {
+        let names = |table: Table| {
+            let guard = RowLockStatements::new(dialect, &table, fifo)
+                .unwrap()
+                .guard
+                .unwrap();
+            let keys = advisory(dialect, &table.advisory_lock("{id}"), true).candidates;
+            [guard.acquire, guard.release.unwrap(), keys.first]
+        };
+        for statement in names(small_table()) {
+            assert!(text(&statement).contains("DATABASE()"), "{statement:?}");
+        }
+        let table = small_table().schema("work");
+        let params = Params::new(&table, dialect, NOW);
+        for statement in names(table) {
+            assert!(!text(&statement).contains("DATABASE()"), "{statement:?}");
+            assert_eq!(statement.bind(&params)[0], "work".into());
+        }
+    }
+}
+
+#[test]
+fn a_text_group_is_a_literal_on_postgres_so_that_it_fits_an_enum() {
+    for (dialect, group, predicate) in [
+        (
+            Dialect::Postgres,
+            Value::from("it's"),
+            "\"kind\" = 'it''s' ",
+        ),
+        (Dialect::Postgres, Value::from("a\0b"), "\"kind\" = $1 "),
+        (Dialect::Postgres, Value::Int(3), "\"kind\" = $1 "),
+        (Dialect::MySql, Value::from("it's"), "`kind` = ? "),
+    ] {
+        let table = small_table().group("kind").in_group(Some(group));
+        let claim = only(
+            &RowLockStatements::new(dialect, &table, locking())
+                .unwrap()
+                .claim,
+        );
+        assert!(claim.contains(predicate), "{claim}");
+    }
+}
+
+#[test]
+fn the_head_of_a_fifo_queue_is_an_attempted_job_and_null_due_times_sort_last() {
+    let table = small_table()
+        .schema("work")
+        .retry_after("due")
+        .locked_until("until");
+    let options = SqlOptions {
+        fifo: Some(FifoGuard::Lock),
+        ..fenced()
+    };
+    for (dialect, by_due_time) in [
+        (Dialect::Postgres, "due"),
+        (Dialect::MySql, "due IS NULL, due"),
+        (Dialect::MariaDb, "due IS NULL, due"),
+        (Dialect::Sqlite, "due NULLS LAST"),
+    ] {
+        let claim = match LeaseStatements::new(dialect, &table, options)
+            .unwrap()
+            .claim
+        {
+            LeaseClaim::Single(claim) => text(&claim),
+            LeaseClaim::Stamped { lock, .. } => only(&lock),
+        };
+        let head = format!("FROM work.job ORDER BY attempt <= 1, {by_due_time}, id LIMIT 1)");
+        assert!(claim.replace(['"', '`'], "").contains(&head), "{claim}");
+    }
+}
+
+#[test]
+fn row_locks_reject_an_advisory_key_that_rows_can_share() {
+    let accepts = |key| {
+        let table = small_table().advisory_lock(key);
+        RowLockStatements::new(Dialect::Postgres, &table, locking()).is_ok()
+    };
+    assert_eq!(
+        ["{tenant}", "all", "{tenant}-{id}"].map(accepts),
+        [false, false, true]
     );
 }

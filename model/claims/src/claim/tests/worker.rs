@@ -21,17 +21,42 @@ impl Handler for Slow {
     }
 }
 
+type Response = Result<QueryResult, DbError>;
+
 /// Runs a worker that polls every minute, and requests shutdown after 150 seconds. The fake server
 /// answers the first claim statements with `claims`, and later ones with no rows. Returns the
 /// worker's result and the number of seconds that it ran.
-fn work(claims: Vec<Result<QueryResult, DbError>>) -> (Result<WorkerStats, ClaimError>, i64) {
+fn work(claims: Vec<Response>) -> (Result<WorkerStats, ClaimError>, i64) {
+    work_on(vec![version("18.1")], claims)
+}
+
+fn version(text: &str) -> Response {
+    Ok(rows(&["server_version"], &[&[text.into()]]))
+}
+
+fn no_job() -> Response {
+    Ok(rows(&["id"], &[]))
+}
+
+fn missing_table() -> DbError {
+    DbError::postgres("42P01", "relation \"job\" does not exist")
+}
+
+/// Like [`work`], on a server that answers the queries for its version with `versions`.
+fn work_on(
+    versions: Vec<Response>,
+    claims: Vec<Response>,
+) -> (Result<WorkerStats, ClaimError>, i64) {
     fn require_send<T: Send>(future: T) -> T {
         future
     }
+    let mut versions = versions.into_iter();
     let mut claims = claims.into_iter();
     let host = FakeHost::new(NOW, move |call: &Call| {
         if call.sql.starts_with("WITH") {
-            claims.next().unwrap_or_else(|| Ok(rows(&["id"], &[])))
+            claims.next().unwrap_or_else(no_job)
+        } else if call.sql.starts_with("SHOW") {
+            versions.next().expect("a version")
         } else {
             Ok(affected("OK", 1))
         }
@@ -57,7 +82,7 @@ fn work(claims: Vec<Result<QueryResult, DbError>>) -> (Result<WorkerStats, Claim
     (result, (host.now_micros() - NOW) / SECOND)
 }
 
-fn conflict_then_job() -> Vec<Result<QueryResult, DbError>> {
+fn conflict_then_job() -> Vec<Response> {
     let job = [7.into(), 1.into(), "secret".into()];
     vec![
         Err(DbError::postgres("40001", "the row contains a secret")),
@@ -73,9 +98,62 @@ fn a_worker_outlasts_a_transient_error_and_wakes_for_shutdown() {
 
 #[test]
 fn a_worker_stops_at_a_permanent_error() {
-    let error = DbError::postgres("42P01", "relation \"job\" does not exist");
-    let expected = (Err(ClaimError::Database(error.clone())), 0);
-    assert_eq!(work(vec![Err(error)]), expected);
+    let expected = (Err(ClaimError::Database(missing_table())), 0);
+    assert_eq!(work(vec![Err(missing_table())]), expected);
+}
+
+#[test]
+fn a_worker_whose_statements_have_worked_waits_a_minute_for_a_migration() {
+    let missing = || Err(missing_table());
+    let ended = (Ok(WorkerStats::default()), 150);
+    assert_eq!(work(vec![no_job(), missing(), no_job()]), ended);
+    assert_eq!(
+        work(vec![no_job(), missing(), missing()]),
+        (Err(ClaimError::Database(missing_table())), 120)
+    );
+    // A passing error does not show that the statements work.
+    assert_eq!(
+        work(vec![Err(lock_timeout()), missing()]),
+        (Err(ClaimError::Database(missing_table())), 60)
+    );
+    // No migration explains a violated constraint.
+    let violation = DbError::postgres("23514", "new row violates check constraint");
+    assert_eq!(
+        work(vec![no_job(), Err(violation.clone())]),
+        (Err(ClaimError::Database(violation)), 60)
+    );
+}
+
+#[test]
+fn a_settled_job_shows_that_the_statements_work() {
+    let job = || Ok(rows(&["id", "attempt"], &[&[7.into(), 1.into()]]));
+    let missing = || Err(missing_table());
+    // Each job is acknowledged separately after the next claim has failed. The failures are 80
+    // seconds apart, but the job between them starts the minute afresh.
+    let (result, seconds) = work(vec![job(), missing(), job(), missing()]);
+    assert_eq!((result.unwrap().settled, seconds), (2, 150));
+}
+
+#[test]
+fn a_worker_claims_nothing_from_a_server_that_is_too_old() {
+    let claims = || vec![Err(missing_table())];
+    let (result, seconds) = work_on(vec![Err(connection_lost()), version("9.4.26")], claims());
+    assert!(
+        matches!(result, Err(ClaimError::ServerTooOld { .. })),
+        "{result:?}"
+    );
+    assert_eq!(seconds, 60, "the query is repeated after a pause");
+}
+
+#[test]
+fn a_worker_starts_although_a_proxy_does_not_tell_the_version() {
+    for answer in [
+        version("unknown"),
+        Err(DbError::postgres("42601", "syntax error")),
+    ] {
+        let (result, _) = work_on(vec![answer], conflict_then_job());
+        assert_eq!(result.unwrap().settled, 1);
+    }
 }
 
 #[derive(Clone, Default)]

@@ -97,7 +97,7 @@ fn acquire_verify_and_release_statements() {
         host.take_log(),
         [
             "1 connect",
-            "1 SELECT set_config('lock_timeout', $1, false) [30000]",
+            "1 SELECT set_config('lock_timeout', $1, false), pg_is_in_recovery() AS standby [30000]",
             "1 SELECT pg_advisory_lock($1) [-8187121688807872226]",
             check,
             check,
@@ -106,6 +106,43 @@ fn acquire_verify_and_release_statements() {
             "1 close",
         ]
     );
+}
+
+#[test]
+fn a_standby_is_refused_before_any_lock_is_taken() {
+    let host = server(|call| {
+        let standby = rows(&["standby"], &[&[Value::Bool(true)]]);
+        call.sql
+            .contains("pg_is_in_recovery")
+            .then_some(Ok(standby))
+    });
+    let error = run(&host, &mut body(&host)).unwrap_err();
+    let GuardedError::NotAcquired(GuardError::Unavailable(cause)) = error else {
+        panic!("{error:?}");
+    };
+    assert!(
+        cause.to_string().contains("connect to the primary"),
+        "{cause}"
+    );
+    assert_eq!(host.take_log()[2..], ["1 close"]);
+}
+
+#[test]
+fn each_statement_has_a_reply_limit_and_that_of_the_lock_exceeds_the_deadline() {
+    let host = server(|call| {
+        let seconds = match call.sql.as_str() {
+            "connect" | "close" => return None,
+            sql if sql.contains("pg_advisory_lock") => 60,
+            _ => 30,
+        };
+        assert_eq!(
+            call.limit.map(|limit| limit.as_secs()),
+            Some(seconds),
+            "{call:?}"
+        );
+        None
+    });
+    run(&host, &mut body(&host)).unwrap();
 }
 
 #[test]
