@@ -6,6 +6,7 @@
 //! statement that has not been seen to succeed, a [`Watch`] asks the server before it sends another.
 
 use rowlock_codec::command::leading_tokens;
+use rowlock_model::sql_text::statements_verbatim;
 use rowlock_model::{BatchResult, DbError, Dialect, ErrorClass, QueryResult, Session, Value};
 
 use crate::REPLY_LIMIT;
@@ -86,12 +87,12 @@ impl Watch {
         Ok(())
     }
 
-    /// Returns what is known after the statement `sql` has succeeded, or has failed with `error`.
+    /// Returns what is known after the request `sql` has succeeded, or has failed with `error`.
     fn after(dialect: Dialect, sql: &str, error: Option<&DbError>) -> Watch {
         let Some(error) = error else {
             // A stored procedure can catch a deadlock, and then return normally.
-            let is_call = leading_tokens(sql, dialect, 1) == ["CALL"];
-            return if is_call {
+            let is_call = |statement: &&str| leading_tokens(statement, dialect, 1) == ["CALL"];
+            return if statements_verbatim(sql, dialect).iter().any(is_call) {
                 Watch::InDoubt(None)
             } else {
                 Watch::Open
@@ -132,4 +133,121 @@ pub(crate) fn rolled_back() -> DbError {
     let message = "the transaction is no longer open, because one of its statements failed or was \
                    canceled";
     DbError::new(ErrorClass::TransactionAborted, "25P02", message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use rowlock_model::Host;
+
+    use super::*;
+    use crate::fake::{Call, FakeHost, mysql_error};
+
+    /// Returns a server on which the statement `UPDATE first` fails with `error`, if there is one,
+    /// and which then still has the transaction if `survives` is true.
+    fn server(dialect: Dialect, error: Option<DbError>, survives: bool) -> FakeHost {
+        let host = FakeHost::new(0, move |call: &Call| match (call.sql.as_str(), &error) {
+            ("UPDATE first", Some(error)) => Err(error.clone()),
+            ("BEGIN", _) if survives => Err(DbError::sqlite(1, "cannot start a transaction")),
+            (sql, _) if sql.contains("RELEASE") && !survives => Err(mysql_error(1305, "42000")),
+            _ => Ok(QueryResult::default()),
+        });
+        host.set_dialect(dialect);
+        host
+    }
+
+    /// Runs `first` and then a `DELETE`. Returns the result of the latter, and the first word of each
+    /// request after `first`.
+    fn run(host: &FakeHost, first: &str) -> (Result<(), DbError>, String) {
+        let result = host.run(async {
+            let mut session = host.connect().await.unwrap();
+            let mut watch = Watch::Open;
+            let _ = watch.batch_execute(&mut session, first).await;
+            host.take_log();
+            watch.execute(&mut session, "DELETE second", &[]).await
+        });
+        let log = host.take_log();
+        let verbs = Vec::from_iter(log.iter().filter_map(|call| call.split(' ').nth(1)));
+        (result.map(drop), verbs.join(" "))
+    }
+
+    #[test]
+    fn after_an_error_a_statement_is_sent_only_if_the_transaction_has_survived() {
+        let timeout = mysql_error(1205, "HY000");
+        let full = DbError::sqlite(13, "database or disk is full");
+        let deadlock = DbError::postgres("40P01", "deadlock detected");
+        for (dialect, error, survives, requests) in [
+            (Dialect::MySql, timeout.clone(), true, "SAVEPOINT DELETE"),
+            (Dialect::MySql, timeout, false, "SAVEPOINT"),
+            (Dialect::MySql, mysql_error(1213, "40001"), false, ""),
+            (Dialect::MariaDb, mysql_error(1020, "HY000"), false, ""),
+            (Dialect::Sqlite, full.clone(), true, "BEGIN DELETE"),
+            (Dialect::Sqlite, full, false, "BEGIN ROLLBACK"),
+            (Dialect::Postgres, deadlock, true, "DELETE"),
+            (
+                Dialect::Postgres,
+                DbError::connection_lost("reset"),
+                false,
+                "",
+            ),
+        ] {
+            let host = server(dialect, Some(error.clone()), survives);
+            let result = if survives { Ok(()) } else { Err(error) };
+            assert_eq!(
+                run(&host, "UPDATE first"),
+                (result, requests.into()),
+                "{dialect}"
+            );
+        }
+    }
+
+    #[test]
+    fn of_the_statements_that_succeed_only_a_call_raises_a_doubt() {
+        let host = server(Dialect::MySql, None, false);
+        assert_eq!(run(&host, "UPDATE first"), (Ok(()), "DELETE".into()));
+        for call in ["call pay()", "UPDATE first; CALL pay()"] {
+            assert_eq!(
+                run(&host, call),
+                (Err(rolled_back()), "SAVEPOINT".into()),
+                "{call}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_statement_that_would_commit_is_not_sent() {
+        let host = server(Dialect::MySql, None, true);
+        host.run(async {
+            let mut session = host.connect().await.unwrap();
+            for sql in ["COMMIT", "TRUNCATE job"] {
+                Watch::Open
+                    .execute(&mut session, sql, &[])
+                    .await
+                    .unwrap_err();
+            }
+        });
+        assert_eq!(host.take_log(), ["1 connect"]);
+    }
+
+    #[test]
+    fn a_dropped_statement_raises_a_doubt_and_a_dropped_question_loses_the_transaction() {
+        let host = server(Dialect::MySql, None, true);
+        let mut session = host.run(host.connect()).unwrap();
+        let mut context = Context::from_waker(Waker::noop());
+        let mut watch = Watch::Open;
+        assert!(
+            pin!(watch.execute(&mut session, "UPDATE first", &[]))
+                .poll(&mut context)
+                .is_pending()
+        );
+        assert!(matches!(watch, Watch::InDoubt(None)));
+        assert!(
+            pin!(watch.confirm(&mut session))
+                .poll(&mut context)
+                .is_pending()
+        );
+        assert_eq!(host.run(watch.confirm(&mut session)), Err(rolled_back()));
+    }
 }
