@@ -3,7 +3,9 @@
 //! A counter in the row tells the claims of that row apart, but starts afresh in a new row with the
 //! same id. A fenced token therefore also has the range of values in which the row's expiry lies
 //! while the claim lasts. A claim of a new row writes an expiry above that range if the old lease
-//! had expired. If the column stores fractions of a second, any later claim does so.
+//! had expired. If the column stores fractions of a second, it does so even before that, unless it
+//! follows the old claim too closely for the column's precision. With a host's clock, the two claims
+//! must be 64 microseconds apart for six digits, and 8 milliseconds apart for three.
 
 use std::time::Duration;
 
@@ -99,7 +101,9 @@ impl Token {
     /// has taken effect.
     ///
     /// The range grows only to expiries that nobody can write after this lease has expired. So if a
-    /// renewal comes too late and its reply is lost, the lease counts as lost.
+    /// renewal comes too late and its reply is lost, the lease counts as lost. There is one exception
+    /// with [`Clock::Host`]: after a renewal in the last second before `earliest_micros`, the range
+    /// includes the expiry of a claim that is made in exactly that microsecond.
     #[must_use]
     pub(super) fn while_renewing(
         self,
@@ -158,7 +162,8 @@ impl LeaseDuration {
     }
 
     /// Like [`expiry`](Self::expiry), but with a fraction of a second that grows with the fraction of
-    /// `now_micros`, so that a later claim writes a later expiry.
+    /// `now_micros`, so that a later claim writes a later expiry. The exception is a claim at exactly a
+    /// whole second, whose expiry is the lowest among those of the second that has just ended.
     ///
     /// The fraction has only the digits 0 to 4. A column with less precision therefore never rounds
     /// it up, and the lease still ends within a second of its duration.
