@@ -38,6 +38,20 @@ impl PgBouncer {
         size: u8,
         connect_query: &str,
     ) -> Result<PgBouncer, ServerError> {
+        PgBouncer::start_with(server, size, connect_query, "")
+    }
+
+    /// Like [`start`](Self::start). `settings` are lines for the section `[pgbouncer]` of the
+    /// configuration file, which override the usual ones.
+    ///
+    /// # Errors
+    /// Same as [`start`](Self::start).
+    pub fn start_with(
+        server: Arc<PostgresServer>,
+        size: u8,
+        connect_query: &str,
+        settings: &str,
+    ) -> Result<PgBouncer, ServerError> {
         let program = program();
         check_selection(PROGRAM_VARIABLE, "PgBouncer 1.21 or newer", |path| {
             program.as_deref() == Some(path)
@@ -52,6 +66,7 @@ impl PgBouncer {
             .map_err(ServerError::system("change the owner of a directory"))?;
         let file = directory.path().join("pgbouncer.ini");
         let text = configuration(directory.path(), server.directory(), size, connect_query);
+        let text = text + settings;
         let users = (directory.path().join("users"), USERS);
         for (path, text) in [(file.clone(), text.as_str()), users] {
             let written = std::fs::write(&path, text).and_then(|()| user.chown(&path));
@@ -81,8 +96,12 @@ impl PgBouncer {
 
     /// Returns a target that connects to `database` through the pooler, as the role `postgres`.
     pub fn target(&self, database: &str) -> PostgresTarget {
-        self.server
-            .target_at(self.process.directory.path(), database)
+        self.server.target_at(self.directory(), database)
+    }
+
+    /// Returns the directory that holds the pooler's socket. It is removed with the pooler.
+    pub fn directory(&self) -> &Path {
+        self.process.directory.path()
     }
 
     /// Returns the server behind the pooler.
