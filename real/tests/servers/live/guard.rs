@@ -25,7 +25,7 @@ fn options(seconds: f64) -> GuardOptions {
 }
 
 /// Returns the options for a guard whose deadline is not meant to pass.
-fn patient() -> GuardOptions {
+pub(super) fn patient() -> GuardOptions {
     options(Deadline::MAX_SECONDS)
 }
 

@@ -10,6 +10,7 @@ mod guard;
 mod mariadb;
 mod mysql_harness;
 mod pooler;
+mod production;
 mod reduction;
 mod sandbox;
 mod server_clock;
@@ -18,7 +19,6 @@ mod session_traits;
 mod soak;
 mod specs;
 mod sqlite;
-mod sqlx_backend;
 mod trials;
 mod values;
 mod worker;
@@ -73,6 +73,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         guard::TESTS,
     ];
     let mut trials = sandbox::trials(found);
+    trials.extend(production::trials(found));
     trials.extend(reduction::trials(found));
     trials.extend(server_clock::trials(found));
     trials.extend(trials::trials(found));
@@ -114,8 +115,6 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
             let trial = Trial::test(format!("live::{directory}::{name}"), run);
             trials.push(on_server(trial, dialect, found));
         }
-        let tests = sqlx_backend::trials(dialect).into_iter();
-        trials.extend(tests.map(|trial| on_server(trial, dialect, found)));
     }
     for soak in soak::all() {
         let dialect = soak.dialect;

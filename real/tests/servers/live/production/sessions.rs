@@ -1,123 +1,55 @@
-//! Tests the production sessions of `rowlock-claims` on a sqlx pool.
+//! The sessions of `SqlxHost`, and the connections that they return to the sqlx pool.
 
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use libtest_mimic::Trial;
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, JobQueue, Lease, LeaseDelivery, LeaseOptions, Progress,
-    RowLock, RowLockOptions, Settlement, Shutdown, Table, WorkerOptions, advisory_round,
-    row_lock_round,
+    ClaimError, JobQueue, Lease, LeaseDelivery, LeaseOptions, Progress, Settlement, Shutdown,
+    Table, WorkerOptions, advisory_round, row_lock_round,
 };
 use rowlock_claims::query::query;
 use rowlock_claims::sqlx::{Driver, SqlxHost, SqlxSession, TransactionSession};
 use rowlock_model::{Dialect, ErrorClass, Host, Session, Value};
-use rowlock_real::server::Flavor;
 use rowlock_testing::portable;
-use sqlx::mysql::MySqlConnectOptions;
-use sqlx::pool::PoolOptions;
-use sqlx::postgres::PgConnectOptions;
-use sqlx::sqlite::SqliteConnectOptions;
-use sqlx::{Connection, MySql, Postgres, Sqlite};
 
-use super::{NO_TIMEOUT, TestResult, block_on, mariadb, shared_server};
+use super::Suite;
+use super::database::{AMPLE_CONNECTIONS, Database, TestDriver, host_on};
+use super::queue::{open_advisory, open_lease, open_row_lock};
+use crate::live::{NO_TIMEOUT, TestResult};
 
-const TESTS: [&str; 7] = [
-    "portable_checks",
-    "ack_in_a_transaction",
-    "clean_connections_only",
-    "cancellation",
-    "lock_strategies",
-    "batch_ack",
-    "worker_loop",
-];
-
-pub(super) fn trials(dialect: Dialect) -> Vec<Trial> {
-    let applies = |test: &&str| match *test {
-        "clean_connections_only" | "lock_strategies" | "worker_loop" => dialect != Dialect::Sqlite,
-        _ => true,
-    };
-    let trial = |test| {
-        let name = format!("live::{}::sqlx_{test}", dialect.name());
-        Trial::test(name, move || block_on(on_new_database(dialect, test)))
-    };
-    TESTS.into_iter().filter(applies).map(trial).collect()
+pub(super) fn add_tests(suite: &mut Suite) {
+    add!(suite, portable_checks, [Postgres, MySql, Sqlite]);
+    add!(suite, ack_in_a_transaction, [Postgres, MySql, Sqlite]);
+    add!(suite, clean_connections_only, [Postgres, MySql]);
+    add!(suite, cancellation, [Postgres, MySql, Sqlite]);
+    add!(suite, lock_strategies, [Postgres, MySql]);
+    add!(suite, batch_ack, [Postgres, MySql, Sqlite]);
+    add!(suite, worker_loop, [Postgres, MySql]);
 }
 
-async fn on_new_database(dialect: Dialect, test: &str) -> TestResult {
-    let name = format!("sqlx_{test}");
-    match dialect {
-        Dialect::Postgres => {
-            let create = format!("CREATE SCHEMA {name}");
-            super::run(&mut super::session().await, &create).await;
-            let options = PgConnectOptions::new_without_pgpass()
-                .socket(shared_server().directory())
-                .port(5432)
-                .username("postgres")
-                .options([("search_path", name)]);
-            run::<Postgres>(options, dialect, test).await
-        }
-        Dialect::MySql | Dialect::MariaDb => {
-            let flavor = match dialect {
-                Dialect::MySql => Flavor::MySql,
-                _ => Flavor::MariaDb,
-            };
-            mariadb::recreate_database(flavor, &name).await;
-            let options = MySqlConnectOptions::new().socket(mariadb::socket(flavor));
-            run::<MySql>(options.database(&name), dialect, test).await
-        }
-        Dialect::Sqlite => {
-            let directory = tempfile::tempdir()?;
-            let options = SqliteConnectOptions::new().filename(directory.path().join("db"));
-            run::<Sqlite>(options.create_if_missing(true), dialect, test).await
-        }
-    }
+/// Creates the tables, and returns a pool of `size` connections with its host. If the pool has one
+/// connection, its next user gets whatever the previous one returned.
+///
+/// Each test ends by closing the pool, which would hang if the library had kept a connection.
+async fn prepare<DB: TestDriver>(db: &Database<DB>, size: u32) -> (sqlx::Pool<DB>, SqlxHost<DB>) {
+    db.run(&portable::schema(db.dialect)).await;
+    let pool = db.new_pool(size);
+    let host = host_on(&pool).await;
+    (pool, host)
 }
 
-/// Returns a pool with one connection, so that the next user gets whatever the previous one returned.
-async fn new_pool<DB: Driver>(
-    options: <DB::Connection as Connection>::Options,
-) -> sqlx::Result<sqlx::Pool<DB>> {
-    let pool = PoolOptions::<DB>::new().max_connections(1);
-    let pool = pool.acquire_timeout(NO_TIMEOUT);
-    pool.connect_with(options).await
+async fn portable_checks<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    let (pool, host) = prepare(&db, 1).await;
+    portable::transactions(&mut host.connect().await?).await?;
+    portable::typed_rows(host.claim_pool()).await?;
+    pool.close().await;
+    Ok(())
 }
 
-async fn run<DB: Driver>(
-    options: <DB::Connection as Connection>::Options,
-    dialect: Dialect,
-    test: &str,
-) -> TestResult {
-    let pool = new_pool::<DB>(options.clone()).await?;
-    let host = SqlxHost::new("test", pool.clone()).await?;
-    assert_eq!(host.dialect(), dialect);
-    let mut session = host.connect().await?;
-    let created = session.batch_execute(&portable::schema(dialect)).await?;
-    assert_eq!(created.error, None);
-    drop(session);
-    match test {
-        "portable_checks" => {
-            portable::transactions(&mut host.connect().await?).await?;
-            portable::typed_rows(host.claim_pool()).await?;
-        }
-        // Spawned, to show that the futures are `Send`.
-        "ack_in_a_transaction" => tokio::spawn(ack_in(host, pool.clone())).await??,
-        "clean_connections_only" => {
-            let rival = SqlxHost::new("rival", new_pool::<DB>(options).await?).await?;
-            clean_connections_only(&host, &rival).await?;
-        }
-        "cancellation" => cancellation(&host).await?,
-        "batch_ack" => batch_ack(&host).await?,
-        "worker_loop" => {
-            // A worker keeps its connection only if the pool has another one.
-            let pool = PoolOptions::<DB>::new().acquire_timeout(NO_TIMEOUT);
-            let pool = pool.connect_with(options).await?;
-            worker_loop(&SqlxHost::new("loop", pool.clone()).await?).await?;
-            pool.close().await;
-        }
-        _ => lock_strategies(&host).await?,
-    }
-    // This would hang if the library had kept a connection.
+async fn ack_in_a_transaction<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    let (pool, host) = prepare(&db, 1).await;
+    // The task is spawned to show that the futures are `Send`.
+    tokio::spawn(ack_in(host, pool.clone())).await??;
     pool.close().await;
     Ok(())
 }
@@ -163,7 +95,8 @@ async fn ack_in<DB: Driver>(host: SqlxHost<DB>, pool: sqlx::Pool<DB>) -> TestRes
     Ok(())
 }
 
-async fn batch_ack<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+async fn batch_ack<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    let (pool, host) = &prepare(&db, 1).await;
     for last_digit in ["1", "2", "3"] {
         scalar(host, &NEW_JOB.replace('1', last_digit)).await;
     }
@@ -176,13 +109,12 @@ async fn batch_ack<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
     assert_eq!(results, [Ok(()), Ok(()), Ok(())]);
     let jobs = scalar(host, "SELECT count(*) FROM typed").await;
     assert_eq!(jobs, Some(Value::Int(0)));
+    pool.close().await;
     Ok(())
 }
 
-async fn clean_connections_only<DB: Driver>(
-    host: &SqlxHost<DB>,
-    rival: &SqlxHost<DB>,
-) -> TestResult {
+async fn clean_connections_only<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    let (pool, host) = &prepare(&db, 1).await;
     let [id, set, lock, unlock] = match host.dialect() {
         Dialect::Postgres => [
             "SELECT pg_backend_pid()",
@@ -219,7 +151,7 @@ async fn clean_connections_only<DB: Driver>(
         Dialect::Postgres => "SELECT pg_advisory_lock(7002)",
         _ => "SELECT GET_LOCK('sqlx rival', 86400)",
     };
-    let mut holder = rival.connect().await?;
+    let mut holder = db.host.connect().await?;
     holder.execute(wait_for_lock, &[]).await?;
     for end in [drop, SqlxSession::release] {
         let before = scalar(host, id).await;
@@ -230,10 +162,12 @@ async fn clean_connections_only<DB: Driver>(
         end(session);
         assert_ne!(scalar(host, id).await, before);
     }
+    pool.close().await;
     Ok(())
 }
 
-async fn cancellation<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+async fn cancellation<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    let (pool, host) = &prepare(&db, 1).await;
     // Statements whose futures are dropped still run, in order.
     let mut session = host.connect().await?;
     for sql in ["INSERT INTO entry VALUES (1)", "UPDATE entry SET id = 2"] {
@@ -250,17 +184,18 @@ async fn cancellation<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
     assert_eq!(&*tag == "ROLLBACK", host.dialect() == Dialect::Postgres);
     let error = session.execute(duplicate, &[]).await.unwrap_err();
     assert_eq!(error.class, ErrorClass::Unique);
-    Ok(session.close().await?)
+    session.close().await?;
+    pool.close().await;
+    Ok(())
 }
 
-async fn lock_strategies<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+async fn lock_strategies<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    let (pool, host) = &prepare(&db, 1).await;
     let table = Table::new("typed", "id").uuid_id().attempt("attempt");
-    let pool = host.claim_pool();
     let dialect = host.dialect();
-    let options = RowLockOptions::default();
-    let by_row = RowLock::open(pool.clone(), dialect, table.clone(), options)?;
+    let by_row = open_row_lock(host, table.clone());
     let table = table.advisory_lock("sqlx-{id}");
-    let by_key = Advisory::open(pool, dialect, table, AdvisoryOptions::default())?;
+    let by_key = open_advisory(host, table);
     scalar(host, NEW_JOB).await;
     for settled in [1, 0] {
         let round = row_lock_round(&by_row, 1, &Settlement::Ack).await?;
@@ -286,37 +221,22 @@ async fn lock_strategies<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
         let was_held = scalar(host, "SELECT pg_advisory_unlock(7003)").await;
         assert_eq!(was_held, Some(Value::Bool(false)));
     }
+    pool.close().await;
     Ok(())
 }
 
 /// Runs consecutive rounds of each strategy on a table whose IDs are UUIDs.
-async fn worker_loop<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+async fn worker_loop<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    // A worker keeps its connection only if the pool has another one.
+    let (pool, host) = &prepare(&db, AMPLE_CONNECTIONS).await;
     let table = Table::new("typed", "id").uuid_id().attempt("attempt");
     let leased = table.clone().locked_until("lease");
     let keyed = table.clone().advisory_lock("loop-{id}");
-    let pool = host.claim_pool();
-    let dialect = host.dialect();
-    drain(RowLock::open(
-        pool.clone(),
-        dialect,
-        table,
-        RowLockOptions::default(),
-    )?)
-    .await?;
-    drain(Lease::open(
-        pool.clone(),
-        dialect,
-        leased,
-        LeaseOptions::default(),
-    )?)
-    .await?;
-    drain(Advisory::open(
-        pool,
-        dialect,
-        keyed,
-        AdvisoryOptions::default(),
-    )?)
-    .await
+    drain(open_row_lock(host, table)).await?;
+    drain(open_lease(host, leased, LeaseOptions::default())).await?;
+    drain(open_advisory(host, keyed)).await?;
+    pool.close().await;
+    Ok(())
 }
 
 async fn drain<DB: Driver>(queue: impl JobQueue<Host = SqlxHost<DB>>) -> TestResult {
