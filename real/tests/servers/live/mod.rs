@@ -21,7 +21,6 @@ mod specs;
 mod sqlite;
 mod trials;
 mod values;
-mod worker;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -30,8 +29,8 @@ use libtest_mimic::{Failed, Trial};
 use rowlock_model::{Dialect, Host, PostgresVersion, QueryResult, ServerVersion, Session, Value};
 use rowlock_real::server::{Flavor, Installed, PostgresServer};
 use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
+use rowlock_testing::long_if;
 use rowlock_testing::needs::{needs, needs_pooler, needs_version};
-use rowlock_testing::{deep, long, long_if};
 
 /// The result of a test.
 type TestResult = Result<(), Failed>;
@@ -54,8 +53,8 @@ const NO_TIMEOUT: Duration = Duration::from_hours(1);
 pub(crate) fn run_as_child() -> bool {
     if let Ok(end) = std::env::var(servers::HOLD_SERVER) {
         servers::hold_server(&end);
-    } else if let Ok(order) = std::env::var(worker::WORKER) {
-        worker::run(&order);
+    } else if let Ok(order) = std::env::var(soak::worker::WORKER) {
+        soak::worker::run(&order);
     } else {
         return false;
     }
@@ -116,26 +115,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
             trials.push(on_server(trial, dialect, found));
         }
     }
-    for soak in soak::all() {
-        let dialect = soak.dialect;
-        let name = format!("live::{}::{}", soak.dialect.name(), soak.name);
-        let is_deep = soak.deep;
-        let trial = on_server(Trial::test(name, move || soak.run()), dialect, found);
-        trials.push(match dialect {
-            _ if is_deep => deep(trial),
-            Dialect::MySql => long(trial),
-            _ => trial,
-        });
-    }
-    let trial = Trial::test(
-        "live::postgres::soak_notices_a_mistake",
-        soak::detects_injected_bug,
-    );
-    trials.push(needs(trial, Dialect::Postgres, found));
-    trials.push(Trial::test(
-        "live::sqlite::two_processes_on_one_file",
-        soak::two_processes_on_one_file,
-    ));
+    trials.extend(soak::trials(found));
     trials
 }
 
