@@ -81,11 +81,13 @@ async fn renew_leases<H: Host>(shared: &Shared<H>, due: Vec<SlotKey>) -> Vec<Slo
     };
     // If the server has vanished, leave time for another attempt on a new connection.
     session.reply_limit = REPLY_LIMIT.min(shared.options.lease.half() / 2);
+    let expiries = shared.expiries;
+    let lease = shared.options.lease;
     let mut again = Vec::new();
     let mut due = due.into_iter();
     while let Some(slot) = due.next() {
         let mut params = shared.params(host.now_micros());
-        let meanwhile = |token| shared.while_renewing(token, params.now_micros);
+        let meanwhile = |token| expiries.while_renewing(lease, token, params.now_micros);
         let Some(extension) = shared.slots.begin_extend(slot, meanwhile) else {
             continue;
         };
@@ -93,10 +95,12 @@ async fn renew_leases<H: Host>(shared: &Shared<H>, due: Vec<SlotKey>) -> Vec<Slo
         let held = extension.held;
         params.id = Some(id.clone());
         params.token = Some(held);
+        params.expiry_micros = expiries.of_renewal(lease, held, params.now_micros);
         match renew(shared, &mut session, &params, held).await {
             Ok(Renewal::Renewed(token)) => {
                 trace::emit(host, "extended", &[id, params.expiry_micros.into()]);
                 extension.held_with(token);
+                again.extend(expiries.repeats_renewal(held).then_some(slot));
             }
             Ok(Renewal::Skipped) => {
                 extension.held_with(held);
@@ -144,7 +148,7 @@ async fn renew<H: Host>(
             Renewal::Lost
         });
     };
-    let token = held.renewed(params.expiry_micros);
+    let token = shared.expiries.narrow(held.renewed(params.expiry_micros));
     Ok(Renewal::Renewed(match result.scalar() {
         Some(value) => token.stored(stored_expiry(value)?),
         None => token,

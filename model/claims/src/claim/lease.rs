@@ -34,9 +34,11 @@ use super::queue_key;
 use super::settle::{Job, begin, commit, sort_in_claim_order};
 use super::slot::Slots;
 use super::sql::{IdListStatement, Params};
-use super::statements::{FifoGuard, LeaseClaim, LeaseStatements, SqlOptions, fence_column};
+use super::statements::{
+    FifoGuard, LeaseClaim, LeaseStatements, SqlBuilder, SqlOptions, fence_column,
+};
 use super::table::{ClaimStrategy, Table};
-use super::token::{Clock, LeaseDuration, Token, TokenRule};
+use super::token::{Clock, Expiries, LeaseDuration, Token, TokenRule};
 use super::trace::{self, claim_span, traced};
 use super::version::Version;
 use crate::sync::Lock;
@@ -85,6 +87,7 @@ pub(super) struct Shared<H: Host> {
     pub(super) slots: Slots,
     pub(super) options: LeaseOptions,
     pub(super) dialect: Dialect,
+    pub(super) expiries: Expiries,
     table: Table,
     sql_options: SqlOptions,
     fence: Option<Arc<str>>,
@@ -97,28 +100,10 @@ impl<H: Host> Shared<H> {
     /// Returns the statement parameters that do not depend on a row.
     pub(super) fn params(&self, now_micros: i64) -> Params {
         Params {
-            expiry_micros: self.expiry(now_micros),
+            expiry_micros: self.expiries.of_claim(self.options.lease, now_micros),
             lease_micros: self.options.lease.as_micros(),
             queue_key: self.sql_options.fifo.map(|_| queue_key(&self.table)),
             ..Params::new(&self.table, self.dialect, now_micros)
-        }
-    }
-
-    /// Returns the expiry of a lease that is claimed or renewed at `now_micros`.
-    fn expiry(&self, now_micros: i64) -> i64 {
-        match self.options.token {
-            TokenRule::Fenced => self.options.lease.fenced_expiry(now_micros),
-            TokenRule::Expiry => self.options.lease.expiry(now_micros),
-        }
-    }
-
-    /// Returns the token that stands for `token` until the result of its renewal is known.
-    pub(super) fn while_renewing(&self, token: Token, now_micros: i64) -> Token {
-        match self.options.token {
-            TokenRule::Fenced => {
-                token.while_renewing(self.options.lease, self.options.clock, now_micros)
-            }
-            TokenRule::Expiry => token,
         }
     }
 
@@ -134,7 +119,7 @@ impl<H: Host> Shared<H> {
         }
         let column = self.table.locked_until.as_ref();
         let leased = |job: Job| {
-            let mut token = job.token(params.expiry_micros);
+            let mut token = self.expiries.narrow(job.token(params.expiry_micros));
             if let Some(value) = column.and_then(|column| job.get(column)) {
                 token = token.stored(stored_expiry(value)?);
             }
@@ -181,7 +166,16 @@ impl<H: Host> Lease<H> {
         };
         let statements = LeaseStatements::new(dialect, &table, sql_options)?;
         let fence = fence_column(&table, options.token)?.cloned();
+        let expiries = match (options.token, options.clock) {
+            (TokenRule::Expiry, _) => Expiries::WholeSeconds,
+            (_, Clock::Database) => Expiries::ByServer,
+            _ if SqlBuilder::new(dialect, &table, sql_options)?.signs_expiries() => {
+                Expiries::signed(&pool.host().process_name())
+            }
+            _ => Expiries::Ordered,
+        };
         let shared = Arc::new(Shared {
+            expiries,
             pool,
             statements,
             slots: Slots::default(),
@@ -320,6 +314,17 @@ impl<H: Host> Lease<H> {
         let shared = &self.shared;
         let selected = self.select_rows(session, params).await;
         let selected = selected.map_err(ClaimError::Database)?.unwrap_or_default();
+        // The rows are locked, so they are older than this reading of the clock. A claim that has been
+        // delayed therefore cannot write the expiry of an earlier row with the same id.
+        let mut params = params.clone();
+        if shared.expiries == Expiries::Ordered
+            && !selected.rows.is_empty()
+            && !mutated!(shared.options.mutation, Mutation::ClockBeforeConnection)
+        {
+            let now_micros = shared.pool.host().now_micros();
+            params.expiry_micros = shared.expiries.of_claim(shared.options.lease, now_micros);
+        }
+        let params = &params;
         let mut jobs = shared.leased_jobs(&selected, params)?;
         if let LeaseClaim::Stamped { stamp, .. } = self.claim_statements(params)
             && !jobs.is_empty()

@@ -1,16 +1,16 @@
 //! Lease tokens, clocks and durations.
 //!
 //! A counter in the row tells the claims of that row apart, but starts afresh in a new row with the
-//! same id. A fenced token therefore also has the range of values in which the row's expiry lies
-//! while the claim lasts. A claim of a new row writes an expiry above that range if the old lease
-//! had expired. If the column stores fractions of a second, it does so even before that, unless it
-//! follows the old claim too closely for the column's precision. With a host's clock, the two claims
-//! must be 64 microseconds apart for six digits, and 8 milliseconds apart for three.
+//! same id. A fenced token therefore also has the expiry that the row has while the claim lasts.
+//! [`Expiries`] makes that value differ from the one that a claim of a new row writes.
 
 use std::time::Duration;
 
 /// Microseconds per second.
 const SECOND: i64 = 1_000_000;
+
+/// The limit on the signature in [`Expiries::Signed`], in microseconds. It is a prime.
+const MAX_SIGNATURE: i64 = 997;
 
 /// How the lease strategy identifies the current holder of a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -97,31 +97,6 @@ impl Token {
         }
     }
 
-    /// Returns the token for as long as it is unknown whether a renewal that was sent at `now_micros`
-    /// has taken effect.
-    ///
-    /// The range grows only to expiries that nobody can write after this lease has expired. So if a
-    /// renewal comes too late and its reply is lost, the lease counts as lost. There is one exception
-    /// with [`Clock::Host`]: after a renewal in the last second before `earliest_micros`, the range
-    /// includes the expiry of a claim that is made in exactly that microsecond.
-    #[must_use]
-    pub(super) fn while_renewing(
-        self,
-        lease: LeaseDuration,
-        clock: Clock,
-        now_micros: i64,
-    ) -> Token {
-        let latest_micros = match clock {
-            Clock::Host if now_micros < self.earliest_micros => lease.fenced_expiry(now_micros),
-            Clock::Host => self.latest_micros,
-            Clock::Database => self.earliest_micros.saturating_add(lease.0 - 1),
-        };
-        Token {
-            latest_micros: self.latest_micros.max(latest_micros),
-            ..self
-        }
-    }
-
     /// Returns the token with which an outcome may be sent again if it is unknown whether it was
     /// stored, or `None` if there is none.
     ///
@@ -134,6 +109,102 @@ impl Token {
             earliest_micros: self.earliest_micros.max(round_down(self.latest_micros) + 1),
             ..self
         })
+    }
+}
+
+/// How a queue chooses the expiries of its leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiries {
+    /// Whole seconds, for [`TokenRule::Expiry`].
+    WholeSeconds,
+    /// The server computes each expiry while it holds the row's lock, and the worker reads it back. A
+    /// later claim writes a later expiry.
+    ByServer,
+    /// The worker reads its clock after it has locked the row, so a later claim writes a later expiry.
+    /// It does not learn how many digits the column has kept, so its token is a range. Two claims are
+    /// told apart if the first lease had expired, or if they are 64 microseconds apart in a column with
+    /// six digits.
+    Ordered,
+    /// The worker claims with a single statement, which can arrive long after it has read its clock.
+    /// Time then does not order the claims, so each expiry has a fraction of its own instead. That
+    /// comes from the clock and from the process's signature, and renewals keep it. The token is the
+    /// exact value that the column has stored, or two such values during a renewal.
+    Signed { signature_micros: i64 },
+}
+
+impl Expiries {
+    /// Returns the signed expiries of the process with this name.
+    pub(super) fn signed(process: &str) -> Expiries {
+        let mix = |sum, byte| (sum * 31 + i64::from(byte)) % MAX_SIGNATURE;
+        Expiries::Signed {
+            signature_micros: process.bytes().fold(0, mix) + 1,
+        }
+    }
+
+    /// Returns the expiry of a lease that is claimed at `now_micros`.
+    pub(super) fn of_claim(self, lease: LeaseDuration, now_micros: i64) -> i64 {
+        match self {
+            Expiries::WholeSeconds | Expiries::ByServer => lease.expiry(now_micros),
+            Expiries::Ordered => lease.fenced_expiry(now_micros),
+            // A column of whole seconds rounds this to the same second as the other kinds have.
+            Expiries::Signed { signature_micros } => {
+                let fraction = now_micros.rem_euclid(SECOND) / 2 - signature_micros;
+                lease.expiry(now_micros).saturating_add(fraction)
+            }
+        }
+    }
+
+    /// Returns the token for a row into which the expiry of `token` was written.
+    pub(super) fn narrow(self, token: Token) -> Token {
+        match self {
+            Expiries::Signed { .. } => token.stored(token.expiry_micros),
+            _ => token,
+        }
+    }
+
+    /// Returns whether the next renewal of `held` only repeats one whose outcome is unknown.
+    pub(super) fn repeats_renewal(self, held: Token) -> bool {
+        matches!(self, Expiries::Signed { .. }) && held.earliest_micros != held.latest_micros
+    }
+
+    /// Returns the expiry that a renewal of `held` writes at `now_micros`.
+    pub(super) fn of_renewal(self, lease: LeaseDuration, held: Token, now_micros: i64) -> i64 {
+        match self {
+            // A third possible value would not fit into the token.
+            _ if self.repeats_renewal(held) => held.latest_micros,
+            Expiries::Signed { .. } => {
+                let end = now_micros.saturating_add(lease.0 - MAX_SIGNATURE);
+                let missing = end.saturating_sub(held.latest_micros).max(0);
+                held.latest_micros.saturating_add(round_up(missing))
+            }
+            _ => self.of_claim(lease, now_micros),
+        }
+    }
+
+    /// Returns the token for as long as it is unknown whether a renewal of `held` that was sent at
+    /// `now_micros` has taken effect.
+    ///
+    /// The token gains only expiries that no claim writes after this lease has expired. So if a renewal
+    /// comes too late and its reply is lost, the lease counts as lost. There is one exception with
+    /// `Ordered`: after a renewal in the last second before `earliest_micros`, the range includes the
+    /// expiry of a claim that is made in exactly that microsecond.
+    pub(super) fn while_renewing(
+        self,
+        lease: LeaseDuration,
+        held: Token,
+        now_micros: i64,
+    ) -> Token {
+        let latest_micros = match self {
+            Expiries::ByServer => held.earliest_micros.saturating_add(lease.0 - 1),
+            Expiries::Ordered | Expiries::Signed { .. } if now_micros < held.earliest_micros => {
+                self.of_renewal(lease, held, now_micros)
+            }
+            _ => held.latest_micros,
+        };
+        Token {
+            latest_micros: held.latest_micros.max(latest_micros),
+            ..held
+        }
     }
 }
 

@@ -293,7 +293,9 @@ impl<H: Host> Lease<H> {
         }
         // The acknowledgment may have waited for a lock, which must not shorten the new leases.
         params.now_micros = self.host().now_micros();
-        params.expiry_micros = shared.expiry(params.now_micros);
+        params.expiry_micros = shared
+            .expiries
+            .of_claim(shared.options.lease, params.now_micros);
         let claimed = self.claim_and_commit(&mut session, &params).await?;
         session.put_back();
         Ok(Some(Exchange {

@@ -81,7 +81,7 @@ impl<'t> SqlBuilder<'t> {
         matches!(self.dialect, Dialect::MySql | Dialect::MariaDb)
     }
 
-    /// Returns the lease column if the server computes the expiry, so that a claim must return it.
+    /// Returns the lease column if the server computes the expiry.
     pub(super) fn server_expiry(&self) -> Option<&'t Arc<str>> {
         let column = self.table.locked_until.as_ref();
         column.filter(|_| self.is_lease() && self.options.clock == Clock::Database)
@@ -90,6 +90,23 @@ impl<'t> SqlBuilder<'t> {
     /// Sets the number of finished jobs that still await their acknowledgment.
     pub(in crate::claim) fn with_finished(self, finished: usize) -> Self {
         SqlBuilder { finished, ..self }
+    }
+
+    /// Returns whether the worker signs its expiries; see `Expiries::Signed`.
+    pub(in crate::claim) fn signs_expiries(&self) -> bool {
+        self.is_lease()
+            && self.options.token == TokenRule::Fenced
+            && self.options.clock == Clock::Host
+            && !self.is_innodb()
+    }
+
+    /// Returns the lease column if a claim returns its new value, because the worker does not know it.
+    /// A timestamp column of PostgreSQL may round a signed expiry.
+    pub(super) fn returned_expiry(&self) -> Option<&'t Arc<str>> {
+        if self.signs_expiries() && self.timestamp_type != TimestampType::Microseconds {
+            return self.table.locked_until.as_ref();
+        }
+        self.server_expiry().filter(|_| !self.is_innodb())
     }
 
     pub(super) fn lease_column(&self) -> Result<&'t Arc<str>, DeclarationError> {
@@ -212,7 +229,7 @@ impl<'t> SqlBuilder<'t> {
     }
 
     /// Returns the columns of a claimed row: id, ordering columns, counters, payload, and the new
-    /// expiry if the server computes and returns it.
+    /// expiry if a claim returns it.
     pub(super) fn columns(&self) -> Vec<&'t Arc<str>> {
         let table = self.table;
         let roles = [&table.priority, &table.retry_after, &table.attempt];
@@ -223,7 +240,7 @@ impl<'t> SqlBuilder<'t> {
                 .filter(|fence| table.fence.as_ref() == Some(fence)),
         );
         columns.extend(&table.payload);
-        columns.extend(self.server_expiry().filter(|_| !self.is_innodb()));
+        columns.extend(self.returned_expiry());
         columns
     }
 
@@ -358,6 +375,12 @@ impl<'t> SqlBuilder<'t> {
             w.ident(lease).raw(" = ").arg(held(TokenPart::Latest));
         } else if mutated!(self.options.mutation, Mutation::TokenWithoutExpiry) {
             w.raw(" AND ").ident(lease).raw(" IS NOT NULL");
+        } else if self.signs_expiries() {
+            w.raw(" AND ")
+                .ident(lease)
+                .raw(" IN (")
+                .arg(held(TokenPart::Earliest));
+            w.raw(", ").arg(held(TokenPart::Latest)).raw(")");
         } else {
             w.raw(" AND ").ident(lease).raw(" BETWEEN ");
             w.arg(held(TokenPart::Earliest))

@@ -91,11 +91,11 @@ impl SqlBuilder<'_> {
         w.raw(" FROM candidate WHERE ").column("target", id);
         w.raw(" = ").column("candidate", id);
         w.raw(" RETURNING ").column("target", id);
-        if let Some(expiry) = self.server_expiry() {
+        if let Some(expiry) = self.returned_expiry() {
             w.raw(", ").column("target", expiry);
         }
         w.raw(") SELECT ").list(", ", &columns, |w, column| {
-            let is_new = Some(*column) == self.server_expiry();
+            let is_new = Some(*column) == self.returned_expiry();
             w.column(if is_new { "claimed" } else { "candidate" }, column);
         });
         w.raw(" FROM candidate JOIN claimed ON ");

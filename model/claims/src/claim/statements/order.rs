@@ -5,7 +5,9 @@
 //! do so only by sorting all rows without an index, and a locking query then locks all of them. There,
 //! a claim has two queries: one for the rows with a due time, and one that fills up the batch.
 
-use rowlock_model::{DbError, Dialect, Host, QueryResult, Row};
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Dialect, Host, QueryResult, Row, Value};
 
 use super::builder::SqlBuilder;
 use crate::claim::pool::Pooled;
@@ -26,6 +28,8 @@ pub(super) enum Part {
 pub(in crate::claim) struct OrderedQuery {
     pub(in crate::claim) first: Statement,
     pub(in crate::claim) rest: Option<Statement>,
+    /// The priority and due-time columns, if `rest` can return rows with and without a due time.
+    mixes: Option<[Arc<str>; 2]>,
 }
 
 impl OrderedQuery {
@@ -45,7 +49,7 @@ impl OrderedQuery {
             limit,
             ..params.clone()
         };
-        let rest = session.exec(step, rest, &params).await?;
+        let rest = self.with_nulls_last(session.exec(step, rest, &params).await?);
         if first.rows.is_empty() {
             return Ok(rest);
         }
@@ -57,6 +61,28 @@ impl OrderedQuery {
             ..first.clone()
         })
     }
+
+    /// Moves the rows without a due time behind the other rows of their priority.
+    fn with_nulls_last(&self, mut result: QueryResult) -> QueryResult {
+        let position = |name: &Arc<str>| {
+            result
+                .columns
+                .iter()
+                .position(|column| column.name == *name)
+        };
+        if let Some([Some(priority), Some(due)]) = self
+            .mixes
+            .as_ref()
+            .map(|names| names.each_ref().map(position))
+        {
+            let mut rows = result.rows.to_vec();
+            for level in rows.chunk_by_mut(|a, b| a.get(priority) == b.get(priority)) {
+                level.sort_by_key(|row| row.get(due) == Some(&Value::Null));
+            }
+            result.rows = rows.into();
+        }
+        result
+    }
 }
 
 impl SqlBuilder<'_> {
@@ -67,6 +93,7 @@ impl SqlBuilder<'_> {
             return OrderedQuery {
                 first: select(self),
                 rest: None,
+                mixes: None,
             };
         }
         let of_part = |part| {
@@ -77,6 +104,12 @@ impl SqlBuilder<'_> {
         OrderedQuery {
             first: of_part(Part::Dated),
             rest: Some(of_part(Part::Rest)),
+            mixes: self
+                .table
+                .priority
+                .clone()
+                .zip(self.table.retry_after.clone())
+                .map(Into::into),
         }
     }
 
