@@ -128,6 +128,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_limit_doubles_with_each_timeout_in_a_row_up_to_a_maximum() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().build().unwrap();
+        let script = Script::new("SELECT 1", Dialect::Postgres);
+        let limit = Some(Duration::from_micros(1));
+        let expect_timeout = |micros: u32| {
+            let request = script.within(limit, std::future::pending::<()>());
+            let message = format!("the server has not answered within {micros}µs");
+            assert_eq!(
+                runtime.block_on(request),
+                Err(DbError::connection_lost(message))
+            );
+        };
+        [1, 2, 4, 8, 16, 32, 64, 64]
+            .into_iter()
+            .for_each(expect_timeout);
+        assert_eq!(runtime.block_on(script.within(limit, async { 7 })), Ok(7));
+        expect_timeout(1);
+    }
+
+    #[test]
     fn the_cache_reuses_scripts_and_stays_bounded() {
         let cache = ScriptCache::default();
         for number in 0..2 * MAX_CACHED_SCRIPTS {
