@@ -62,15 +62,15 @@ const UNKNOWN: Result<(), Recovery> = Err(Recovery::MaybeRedelivered);
 fn one_statement_checks_each_token_and_locks_in_id_order() {
     let (results, log) = ack(Dialect::Postgres, &[2, 1], vec![returning([1])]);
     assert_eq!(results, [LOST, Ok(())]);
-    let range = "2026-11-30 12:00:31+00, 2026-11-30 12:00:31.111111+00";
+    let expiry = "2026-11-30 12:00:31.12425+00";
     assert_eq!(
-        log.concat().replace('"', "").replace(range, "range"),
+        log.concat().replace('"', "").replace(expiry, "t"),
         "1 WITH held AS (SELECT id FROM job WHERE id IN ($1, $2) \
-         AND CASE WHEN id = $1 THEN attempt = $3 AND until BETWEEN $4 AND $5 \
-         WHEN id = $2 THEN attempt = $6 AND until BETWEEN $7 AND $8 END \
+         AND CASE WHEN id = $1 THEN attempt = $3 AND until IN ($4, $5) \
+         WHEN id = $2 THEN attempt = $6 AND until IN ($7, $8) END \
          ORDER BY id FOR UPDATE), \
          done AS (DELETE FROM job WHERE id IN (SELECT id FROM held) RETURNING id) \
-         SELECT id FROM done ORDER BY id [2, 1, 21, range, 11, range]"
+         SELECT id FROM done ORDER BY id [2, 1, 21, t, t, 11, t, t]"
     );
 }
 

@@ -18,7 +18,7 @@ fn renewals(
     let asked = Arc::new(Lock::new(Vec::new()));
     let recorded = Arc::clone(&asked);
     let host = FakeHost::new(NOW, move |call: &Call| {
-        let is_on_lease = call.sql.contains("BETWEEN");
+        let is_on_lease = call.sql.contains("BETWEEN") || call.sql.contains("\"until\" IN");
         if is_on_lease {
             assert_eq!(call.limit, Some(Duration::from_millis(7_500)), "{call:?}");
         }
@@ -75,18 +75,28 @@ fn a_locked_row_is_tried_again_soon_and_delays_no_other_lease() {
 
 #[test]
 fn a_failed_renewal_is_tried_again_soon() {
-    for dialect in [Dialect::Postgres, Dialect::MySql] {
+    // With a signed expiry, the second attempt only repeats the first, so a third one follows.
+    for (dialect, expected) in [
+        (Dialect::Postgres, &[15_000, 15_500, 16_000, 30_000][..]),
+        (Dialect::MySql, &[15_000, 15_500, 30_000]),
+    ] {
         let ([first, second], _) = renewals(dialect, vec![Err(lock_timeout())]);
-        assert_eq!(first, [15_000, 15_500, 30_000], "{dialect}");
+        assert_eq!(first, expected, "{dialect}");
         assert_eq!(second, [15_000, 30_000], "{dialect}");
     }
 }
 
 #[test]
 fn a_renewal_that_keeps_losing_its_connection_lets_the_other_leases_go_first() {
-    for dialect in [Dialect::Postgres, Dialect::MySql] {
+    for (dialect, expected) in [
+        (
+            Dialect::Postgres,
+            &[15_000, 15_500, 16_000, 16_500, 30_000][..],
+        ),
+        (Dialect::MySql, &[15_000, 15_500, 16_000, 30_000]),
+    ] {
         let ([first, second], _) = renewals(dialect, vec![Err(connection_lost()); 2]);
-        assert_eq!(first, [15_000, 15_500, 16_000, 30_000], "{dialect}");
+        assert_eq!(first, expected, "{dialect}");
         assert_eq!(second, [15_500, 30_000], "{dialect}");
     }
 }

@@ -81,7 +81,7 @@ fn claim_and_ack() {
 }
 
 #[test]
-fn a_fenced_token_is_the_count_after_the_claim_and_the_range_of_its_expiry() {
+fn a_fenced_token_is_the_count_after_the_claim_and_its_expiry() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, LeaseOptions::default());
@@ -89,7 +89,7 @@ fn a_fenced_token_is_the_count_after_the_claim_and_the_range_of_its_expiry() {
     });
     assert_eq!(
         args(host.take_log().last().unwrap()),
-        "7, 2, 2026-11-30 12:00:31+00, 2026-11-30 12:00:31.111111+00"
+        "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00"
     );
 }
 
@@ -251,10 +251,9 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
             queue.claim(1).await.unwrap()[0].ack().await
         });
         assert_eq!(result.map_err(|error| error.recovery()), expected);
-        // The range leaves out the whole second, which a later claim could have stored too.
         assert_eq!(
             args(host.take_log().last().unwrap()),
-            "7, 2, 2026-11-30 12:00:31.000001+00, 2026-11-30 12:00:31.111111+00"
+            "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00"
         );
     }
 }
@@ -271,8 +270,8 @@ fn dropped_delivery_is_released_in_background() {
     assert_eq!(
         log[2],
         "1 UPDATE \"job\" SET \"until\" = NULL \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4 \
-         [7, 2, 2026-11-30 12:00:31+00, 2026-11-30 12:00:31.111111+00]"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4) \
+         [7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00]"
     );
 }
 

@@ -157,18 +157,18 @@ fn settlement_checks_the_token() {
     assert_eq!(
         settle(&safe, Settlement::Ack),
         "DELETE FROM \"job\" \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4)"
     );
     assert_eq!(
         settle(&safe, Settlement::Retry),
         "UPDATE \"job\" SET \"until\" = NULL \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4)"
     );
     assert_eq!(
         text(&safe.renewal.extend),
         "UPDATE \"job\" SET \"until\" = greatest(\"until\", $1) \
          WHERE \"id\" = (SELECT \"id\" FROM \"job\" \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" BETWEEN $4 AND $5 \
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IN ($4, $5) \
          FOR NO KEY UPDATE SKIP LOCKED)"
     );
 }
@@ -180,12 +180,12 @@ fn a_finished_row_loses_its_lease_and_keeps_its_attempts() {
     assert_eq!(
         settle(&texts, Settlement::Drop),
         "UPDATE \"job\" SET \"done_at\" = $1, \"until\" = NULL \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" BETWEEN $4 AND $5"
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IN ($4, $5)"
     );
     assert_eq!(
         settle(&texts, Settlement::RetryAfter(Duration::ZERO)),
         "UPDATE \"job\" SET \"due\" = $1, \"until\" = NULL \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" BETWEEN $4 AND $5"
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IN ($4, $5)"
     );
 }
 
@@ -197,7 +197,7 @@ fn dead_letters_move_in_one_statement_or_change_their_group() {
     assert_eq!(
         settle(&lease(&moved, fenced()), Settlement::DeadLetter),
         "WITH gone AS (DELETE FROM \"job\" \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4 \
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4) \
          RETURNING \"id\", \"body\") \
          INSERT INTO \"dead \"\"job\"\"\" (\"id\", \"body\") SELECT \"id\", \"body\" FROM gone"
     );
@@ -205,7 +205,7 @@ fn dead_letters_move_in_one_statement_or_change_their_group() {
     assert_eq!(
         settle(&lease(&group, fenced()), Settlement::DeadLetter),
         "UPDATE \"job\" SET \"kind\" = 'dead', \"until\" = NULL \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" BETWEEN $3 AND $4"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4)"
     );
 }
 
@@ -223,7 +223,7 @@ fn separate_fence_is_incremented_with_attempt() {
     assert_eq!(
         settle(&texts, Settlement::Ack),
         "DELETE FROM \"work\".\"job\" \
-         WHERE \"id\" = $1 AND \"claims\" = $2 AND \"until\" BETWEEN $3 AND $4"
+         WHERE \"id\" = $1 AND \"claims\" = $2 AND \"until\" IN ($3, $4)"
     );
 }
 
@@ -275,7 +275,8 @@ fn mutations_inject_their_bugs() {
          WHERE target.\"id\" IN (SELECT \"id\" FROM \"job\" \
          WHERE (\"until\" IS NULL OR \"until\" <= $2) \
          ORDER BY \"id\" LIMIT 7 FOR UPDATE SKIP LOCKED) \
-         RETURNING target.\"id\", target.\"attempt\" - 1 AS \"attempt\", target.\"body\""
+         RETURNING target.\"id\", target.\"attempt\" - 1 AS \"attempt\", target.\"body\", \
+         target.\"until\""
     );
     assert!(
         claim(&mutated(Mutation::PredicateOnlyInSubquery))

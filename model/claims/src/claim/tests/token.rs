@@ -5,7 +5,8 @@ use std::time::Duration;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::claim::{Clock, LeaseDuration, Token};
+use crate::claim::token::Expiries;
+use crate::claim::{LeaseDuration, Token};
 
 /// One second, in microseconds.
 const SECOND: i64 = 1_000_000;
@@ -60,7 +61,7 @@ impl Column {
 struct Queue {
     column: Column,
     lease: LeaseDuration,
-    clock: Clock,
+    expiries: Expiries,
 }
 
 /// The token of a claim, and the expiry in its row.
@@ -79,61 +80,77 @@ enum Renewal {
 }
 
 impl Queue {
-    fn stores_at(self, now: i64) -> i64 {
-        self.column.store(match self.clock {
-            Clock::Host => self.lease.fenced_expiry(now),
-            Clock::Database => now + self.lease.as_micros(),
+    fn is_signed(self) -> bool {
+        matches!(self.expiries, Expiries::Signed { .. })
+    }
+
+    /// Returns what the column stores if the worker sends `expiry_micros` at the time `now`.
+    fn store(self, expiry_micros: i64, now: i64) -> i64 {
+        self.column.store(match self.expiries {
+            Expiries::ByServer => now + self.lease.as_micros(),
+            _ => expiry_micros,
         })
     }
 
-    /// Returns the claim after the server has confirmed a write.
-    fn confirmed(self, token: Token, stored_micros: i64) -> Claim {
-        let token = match self.clock {
-            Clock::Host => token,
-            Clock::Database => token.stored(stored_micros),
-        };
-        Claim {
-            token,
-            stored_micros,
-        }
+    fn stores_at(self, now: i64) -> i64 {
+        self.claim(now).stored_micros
     }
 
     fn claim(self, now: i64) -> Claim {
-        let token = Token::written(self.lease.fenced_expiry(now), Some(2));
-        self.confirmed(token, self.stores_at(now))
-    }
-
-    fn renew(self, claim: Claim, now: i64, renewal: Renewal) -> Claim {
-        let stored_micros = match renewal {
-            Renewal::RequestLost => claim.stored_micros,
-            _ => claim.stored_micros.max(self.stores_at(now)),
-        };
-        if let Renewal::Confirmed = renewal {
-            let token = claim.token.renewed(self.lease.fenced_expiry(now));
-            return self.confirmed(token, stored_micros);
+        let expiry_micros = self.expiries.of_claim(self.lease, now);
+        let stored_micros = self.store(expiry_micros, now);
+        let mut token = Token::written(expiry_micros, Some(2));
+        if self.expiries != Expiries::Ordered {
+            token = token.stored(stored_micros);
         }
-        let token = claim.token.while_renewing(self.lease, self.clock, now);
         Claim {
             token,
             stored_micros,
         }
     }
-}
 
-fn matches(token: Token, stored_micros: i64) -> bool {
-    (token.earliest_micros..=token.latest_micros).contains(&stored_micros)
+    fn renew(self, claim: Claim, now: i64, renewal: Renewal) -> Claim {
+        let held = claim.token;
+        let expiry_micros = self.expiries.of_renewal(self.lease, held, now);
+        let stored_micros = match renewal {
+            Renewal::RequestLost => claim.stored_micros,
+            _ => claim.stored_micros.max(self.store(expiry_micros, now)),
+        };
+        let renewed = self.expiries.narrow(held.renewed(expiry_micros));
+        let token = match (renewal, self.expiries) {
+            (Renewal::Confirmed, Expiries::ByServer) => renewed.stored(stored_micros),
+            (Renewal::Confirmed, _) => renewed,
+            _ => self.expiries.while_renewing(self.lease, held, now),
+        };
+        Claim {
+            token,
+            stored_micros,
+        }
+    }
+
+    /// Evaluates the predicate with which a statement requires `token`.
+    fn matches(self, token: Token, stored_micros: i64) -> bool {
+        if self.is_signed() {
+            [token.earliest_micros, token.latest_micros].contains(&stored_micros)
+        } else {
+            (token.earliest_micros..=token.latest_micros).contains(&stored_micros)
+        }
+    }
 }
 
 fn queues() -> impl Strategy<Value = Queue> {
-    let clocks = prop_oneof![Just(Clock::Host), Just(Clock::Database)];
+    let signed = any::<u16>().prop_map(|process| Expiries::signed(&process.to_string()));
+    let expiries = prop_oneof![Just(Expiries::Ordered), Just(Expiries::ByServer), signed];
     let seconds = prop_oneof![1..4_u64, Just(30)];
-    (0..=6_u32, any::<bool>(), seconds, clocks).prop_map(|(digits, rounds, seconds, clock)| Queue {
+    let settings = (0..=6_u32, any::<bool>(), seconds, expiries);
+    settings.prop_map(|(digits, rounds, seconds, expiries)| Queue {
         column: Column {
             unit_micros: 10_i64.pow(6 - digits),
-            rounds,
+            // No server that gets signed expiries truncates them.
+            rounds: rounds || matches!(expiries, Expiries::Signed { .. }),
         },
         lease: LeaseDuration::new(Duration::from_secs(seconds)),
-        clock,
+        expiries,
     })
 }
 
@@ -157,15 +174,18 @@ proptest! {
     #![proptest_config(ProptestConfig {
         cases: 2_000,
         failure_persistence: None,
+        max_global_rejects: 2_000,
         rng_seed: RngSeed::Fixed(1),
         ..ProptestConfig::default()
     })]
 
     #[test]
     fn a_fenced_lease_ends_within_a_second_of_its_duration(queue in queues(), now in spans(1)) {
-        let queue = Queue { clock: Clock::Host, ..queue };
+        prop_assume!(queue.expiries != Expiries::ByServer);
         let excess = queue.stores_at(NOON + now) - (NOON + now + queue.lease.as_micros());
-        prop_assert!((0..SECOND).contains(&excess), "{excess}");
+        // A signature takes less than a millisecond off the lease.
+        let least = if queue.is_signed() { -1_000 } else { 0 };
+        prop_assert!((least..SECOND).contains(&excess), "{excess}");
     }
 
     /// The renewals come in any order of time, as they do if the clock jumps backward.
@@ -176,15 +196,15 @@ proptest! {
         renewals in renewals(),
     ) {
         let mut claim = queue.claim(NOON + start);
-        prop_assert!(matches(claim.token, claim.stored_micros), "{claim:?}");
+        prop_assert!(queue.matches(claim.token, claim.stored_micros), "{claim:?}");
         // The server's expiry is rounded, so a renewal must be early by one unit of the column.
-        let margin = match queue.clock {
-            Clock::Host => 1,
-            Clock::Database => queue.column.unit_micros,
+        let margin = match queue.expiries {
+            Expiries::ByServer => queue.column.unit_micros,
+            _ => 1,
         };
         for (left, renewal) in renewals {
             claim = queue.renew(claim, claim.token.earliest_micros - margin - left, renewal);
-            prop_assert!(matches(claim.token, claim.stored_micros), "{claim:?}");
+            prop_assert!(queue.matches(claim.token, claim.stored_micros), "{claim:?}");
         }
     }
 
@@ -202,14 +222,16 @@ proptest! {
         }
         let now = claim.stored_micros + wait;
         let later = queue.stores_at(now);
-        // This is the exception that `Token::while_renewing` describes.
-        let is_exception = queue.clock == Clock::Host
-            && now == claim.token.earliest_micros
-            && claim.token.latest_micros > claim.token.expiry_micros;
-        prop_assert!(is_exception || !matches(claim.token, later), "{claim:?} {later}");
+        // This is the exception that `Expiries::while_renewing` describes.
+        let token = claim.token;
+        let is_exception = queue.expiries != Expiries::ByServer
+            && now % SECOND == 0
+            && now - token.earliest_micros <= 1_000
+            && token.latest_micros - token.earliest_micros >= SECOND;
+        prop_assert!(is_exception || !queue.matches(claim.token, later), "{claim:?} {later}");
     }
 
-    /// A host's clock shows in the expiry in steps of 64 microseconds, and each digit that the column
+    /// The clock shows in an ordered expiry in steps of 64 microseconds, and each digit that the column
     /// lacks makes those steps five times as long.
     #[test]
     fn a_column_with_fractions_tells_apart_claims_that_are_one_step_apart(
@@ -217,16 +239,18 @@ proptest! {
         start in spans(1),
         wait in spans(2),
     ) {
-        let step = match queue.clock {
-            Clock::Host => 64 * 5_i64.pow(queue.column.unit_micros.ilog10()),
-            Clock::Database => queue.column.unit_micros,
+        let step = match queue.expiries {
+            Expiries::Ordered => 64 * 5_i64.pow(queue.column.unit_micros.ilog10()),
+            Expiries::Signed { .. } => 2 * queue.column.unit_micros,
+            _ => queue.column.unit_micros,
         };
         let claim = queue.claim(NOON + start);
         let now = NOON + start + step + wait;
         let later = queue.stores_at(now);
         // This is the exception that `LeaseDuration::fenced_expiry` describes.
-        let is_exception = queue.clock == Clock::Host && now == NOON + SECOND && start > 0;
-        prop_assert!(is_exception || !matches(claim.token, later), "{claim:?} {later}");
+        let is_exception =
+            queue.expiries != Expiries::ByServer && now == NOON + SECOND && start > 0;
+        prop_assert!(is_exception || !queue.matches(claim.token, later), "{claim:?} {later}");
     }
 
     #[test]
@@ -237,7 +261,7 @@ proptest! {
     ) {
         let claim = queue.claim(NOON + start);
         let resent = claim.token.for_resending();
-        let is_match = |stored| resent.is_some_and(|token| matches(token, stored));
+        let is_match = |stored| resent.is_some_and(|token| queue.matches(token, stored));
         prop_assert_eq!(is_match(claim.stored_micros), claim.stored_micros % SECOND != 0);
         let later = queue.stores_at(NOON + start + wait);
         prop_assert!(!is_match(later) || later == claim.stored_micros, "{claim:?} {later}");
@@ -258,8 +282,18 @@ fn nothing_is_resent_without_a_counter_or_after_a_renewal_with_an_unknown_outcom
         .for_resending(),
         None
     );
-    for clock in [Clock::Host, Clock::Database] {
-        let widened = token.while_renewing(lease, clock, now + 15 * SECOND);
+    for expiries in [
+        Expiries::Ordered,
+        Expiries::ByServer,
+        Expiries::signed("worker"),
+    ] {
+        let widened = expiries.while_renewing(lease, expiries.narrow(token), now + 15 * SECOND);
         assert_eq!(widened.for_resending(), None);
     }
+}
+
+#[test]
+fn two_processes_sign_the_same_moment_differently() {
+    let expiry = |process| Expiries::signed(process).of_claim(LeaseDuration::default(), NOON);
+    assert_ne!(expiry("worker-1"), expiry("worker-2"));
 }
