@@ -185,9 +185,9 @@ impl Expiries {
     /// `now_micros` has taken effect.
     ///
     /// The token gains only expiries that no claim writes after this lease has expired. So if a renewal
-    /// comes too late and its reply is lost, the lease counts as lost. There is one exception with
-    /// `Ordered`: after a renewal in the last second before `earliest_micros`, the range includes the
-    /// expiry of a claim that is made in exactly that microsecond.
+    /// comes too late and its reply is lost, the lease counts as lost. There is one exception with a
+    /// host's clock. After a renewal in the last second of the lease, the token can include the expiry of
+    /// a claim that is made in exactly the microsecond with which that whole second ends.
     pub(super) fn while_renewing(
         self,
         lease: LeaseDuration,
