@@ -72,9 +72,7 @@ impl Watch {
     ) -> Result<BatchResult, DbError> {
         self.admit(session, sql).await?;
         let result = session.batch_execute(sql).await;
-        let error = result
-            .as_ref()
-            .map_or_else(Some, |batch| batch.error.as_ref());
+        let error = batch_error(&result);
         *self = Watch::after(session.dialect(), sql, error);
         result
     }
@@ -126,6 +124,13 @@ async fn is_in_transaction(session: &mut impl Session) -> Result<bool, DbError> 
             Err(_) => Ok(true),
         },
     }
+}
+
+/// Returns the error that has stopped a batch, whether or not it has ended the session.
+pub(crate) fn batch_error(result: &Result<BatchResult, DbError>) -> Option<&DbError> {
+    result
+        .as_ref()
+        .map_or_else(Some, |batch| batch.error.as_ref())
 }
 
 /// Returns the error for a transaction that has ended for an unknown reason.

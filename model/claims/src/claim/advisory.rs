@@ -457,7 +457,7 @@ impl<H: Host> Advisory<H> {
     }
 
     /// Closes the queue, and releases the locks of its claimed jobs by closing their connections. A
-    /// job whose handler has an open transaction keeps its connection, so only such jobs can still
+    /// job whose handler has or may begin a transaction keeps its connection, so only such jobs can still
     /// be acknowledged or retried.
     pub fn close(&self) {
         let held = self.shared.state.with(|state| {

@@ -137,6 +137,17 @@ impl ClaimError {
         }
     }
 
+    /// Returns whether a handler's work can be the reason that its acknowledgment or its commit has
+    /// failed with this error. It is not if the library's own statement is invalid, and the attempt
+    /// must not be called a failure if it may have committed.
+    pub(super) fn fails_attempt(&self) -> bool {
+        match self {
+            ClaimError::Ambiguous { .. } => false,
+            ClaimError::Database(error) => !error.is_invalid_sql(),
+            _ => true,
+        }
+    }
+
     /// Returns whether the connection was lost.
     pub(super) fn is_connection_lost(&self) -> bool {
         match self {

@@ -234,7 +234,7 @@ pub(super) enum Handled<T> {
 /// caller must [end](JobTransaction::end) the transaction.
 ///
 /// The result of an acknowledgment is the number of rows that it has matched, and it was committed if
-/// that is 1. An error means that the outcome of the commit is unknown.
+/// that is 1. An error is one that [does not fail the attempt](ClaimError::fails_attempt).
 pub(super) async fn handle_and_commit<H: Host, K>(
     handler: &impl AnyHandler<H, K>,
     table: &Table,
@@ -252,7 +252,9 @@ pub(super) async fn handle_and_commit<H: Host, K>(
     };
     let acknowledged = tx.acknowledge(&statements.done, &params);
     match traced(settle_span(job, settlement), acknowledged).await {
-        result @ (Ok(_) | Err(ClaimError::Ambiguous { .. })) => Handled::Acknowledged(result),
-        Err(error) => Handled::Decided(fail(handler, table, job, tx.host(), &error.into())),
+        Err(error) if error.fails_attempt() => {
+            Handled::Decided(fail(handler, table, job, tx.host(), &error.into()))
+        }
+        result => Handled::Acknowledged(result),
     }
 }

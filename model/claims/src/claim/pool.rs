@@ -11,6 +11,7 @@ use super::keys::KeyTable;
 use super::sql::{Params, Statement};
 use crate::REPLY_LIMIT;
 use crate::sync::{Lock, Permit, Semaphore};
+use crate::watch::batch_error;
 
 /// A bounded pool of reusable connections. Waiters are served in FIFO order.
 ///
@@ -272,10 +273,7 @@ impl<H: Host> Session for OwnSession<'_, H> {
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let result = self.limited().batch_execute(sql).await;
-        let error = result
-            .as_ref()
-            .map_or_else(Some, |batch| batch.error.as_ref());
-        self.record(error);
+        self.record(batch_error(&result));
         result
     }
 

@@ -221,7 +221,7 @@ impl Table {
         self
     }
 
-    /// Sets the column that holds the attempt number.
+    /// Sets the column that holds the attempt number, which must be 1 in a new row.
     #[must_use]
     pub fn attempt(mut self, column: impl Into<Arc<str>>) -> Table {
         self.attempt = Some(column.into());

@@ -196,6 +196,20 @@ pub trait JobQueue: Sync {
     }
 }
 
+/// Implements [`JobQueue::round`] for a queue that has its own [`JobQueue::rounds`].
+pub(super) async fn first_of_rounds<Q: JobQueue, K>(
+    queue: &Q,
+    handler: &impl AnyHandler<Q::Host, K>,
+    options: &WorkerOptions,
+    shutdown: &Shutdown,
+) -> Result<RoundStats, ClaimError> {
+    let mut progress = Progress::single_round();
+    queue
+        .rounds(handler, options, shutdown, &mut progress)
+        .await?;
+    Ok(progress.round_stats())
+}
+
 /// Implements [`JobQueue::rounds`] with rounds that share nothing.
 pub(super) async fn separate_rounds<Q: JobQueue + ?Sized, K>(
     queue: &Q,

@@ -32,7 +32,7 @@ use tracing::{Instrument, debug_span, info, warn};
 pub use mutation::Mutation;
 
 use crate::transaction::queue_rollback;
-use crate::watch::Watch;
+use crate::watch::{Watch, batch_error};
 
 /// The code that runs between a transaction's begin and its commit.
 pub trait TransactionBody<S: Session>: Send {
@@ -241,11 +241,7 @@ impl<S: Session> Session for TrackedSession<'_, S> {
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let result = self.watch.batch_execute(self.session, sql).await;
-        let error = match &result {
-            Ok(batch) => batch.error.as_ref(),
-            Err(error) => Some(error),
-        };
-        if let Some(error) = error {
+        if let Some(error) = batch_error(&result) {
             self.record_error(error);
         }
         result

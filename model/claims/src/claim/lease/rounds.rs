@@ -21,7 +21,9 @@ use crate::claim::statements::{MAX_BATCH_ROWS, SqlBuilder, ack_batch};
 use crate::claim::table::ClaimStrategy;
 use crate::claim::trace::{claim_span, traced};
 use crate::claim::version::check_server;
-use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats};
+use crate::claim::worker::{
+    JobQueue, Progress, RoundStats, WorkerOptions, WorkerStats, first_of_rounds,
+};
 
 /// The result of a commit that has acknowledged some jobs and leased others.
 struct Exchange {
@@ -51,10 +53,7 @@ impl<H: Host> JobQueue for Lease<H> {
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<RoundStats, ClaimError> {
-        let mut progress = Progress::single_round();
-        self.rounds(handler, options, shutdown, &mut progress)
-            .await?;
-        Ok(progress.round_stats())
+        first_of_rounds(self, handler, options, shutdown).await
     }
 
     async fn rounds<K>(

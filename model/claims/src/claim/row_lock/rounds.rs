@@ -17,7 +17,7 @@ use crate::claim::shutdown::Shutdown;
 use crate::claim::table::ClaimStrategy;
 use crate::claim::trace::{claim_span, traced};
 use crate::claim::version::check_server;
-use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions};
+use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions, first_of_rounds};
 use crate::retry::Begin;
 
 impl<H: Host> JobQueue for RowLock<H> {
@@ -38,10 +38,7 @@ impl<H: Host> JobQueue for RowLock<H> {
         options: &WorkerOptions,
         shutdown: &Shutdown,
     ) -> Result<RoundStats, ClaimError> {
-        let mut progress = Progress::single_round();
-        self.rounds(handler, options, shutdown, &mut progress)
-            .await?;
-        Ok(progress.round_stats())
+        first_of_rounds(self, handler, options, shutdown).await
     }
 
     async fn rounds<K>(
@@ -129,12 +126,10 @@ impl<H: Host> RowLock<H> {
         outcome: Settlement,
         error: ClaimError,
     ) -> Result<(), ClaimError> {
-        let settlement = match (&error, outcome) {
-            (ClaimError::Ambiguous { .. }, _) => return Err(error),
-            (_, Settlement::Ack) => {
-                fail(handler, &self.shared.table, job, self.host(), &error.into())
-            }
-            (_, settlement) => settlement,
+        let settlement = match outcome {
+            Settlement::Ack if !error.fails_attempt() => return Err(error),
+            Settlement::Ack => fail(handler, &self.shared.table, job, self.host(), &error.into()),
+            settlement => settlement,
         };
         let wanted = Wanted {
             limit: 1,

@@ -218,6 +218,17 @@ fn a_rejected_commit_is_a_failed_attempt() {
 }
 
 #[test]
+fn an_invalid_acknowledgment_is_not_blamed_on_the_job() {
+    for strategy in STRATEGIES {
+        let handler = Writer::new(Ending::Succeeds);
+        let failure = Some(("DELETE", DbError::postgres("42501", "permission denied")));
+        let (steps, settled) = run(Dialect::Postgres, strategy, &handler, failure);
+        assert!(steps.starts_with("write ack rollback"), "{steps}");
+        assert_eq!((settled, handler.failures()), (0, Vec::new()), "{steps}");
+    }
+}
+
+#[test]
 fn nothing_follows_a_commit_with_an_unknown_outcome() {
     for dialect in DIALECTS {
         for strategy in STRATEGIES {
