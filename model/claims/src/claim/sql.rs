@@ -51,6 +51,8 @@ pub(super) enum Arg {
     After,
     /// The schema in the table's declaration.
     Schema,
+    /// This number.
+    Constant(i64),
 }
 
 /// A value of a [`Token`] that a statement compares with a row.
@@ -163,6 +165,7 @@ impl Params {
             Arg::BatchKey(row) => Value::Text(Arc::clone(&self.batch_keys[row])),
             Arg::BatchId(row) => self.batch_ids[row].clone(),
             Arg::BatchHeld(row, part) => self.token_part(self.batch_tokens[row], part),
+            Arg::Constant(number) => Value::Int(number),
             Arg::Schema => self.schema.clone().map_or(Value::Null, Value::Text),
         }
     }

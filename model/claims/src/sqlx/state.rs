@@ -111,9 +111,9 @@ impl SessionState {
         if self.transaction != TransactionStatus::Idle {
             self.transaction = TransactionStatus::Failed;
         }
-        // The server lacks a named statement, or has another client's statement of that name. Both
-        // happen behind a pooler that does not track prepared statements.
-        if matches!(&*error.code, "26000" | "42P05") {
+        // The server lacks a named statement, already has one of that name, or has one with other
+        // parameters. All three happen behind a pooler that does not track prepared statements.
+        if matches!(&*error.code, "26000" | "42P05" | "08P01") {
             self.names_statements.store(false, Ordering::Relaxed);
         }
     }

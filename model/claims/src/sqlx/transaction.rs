@@ -127,6 +127,9 @@ impl<DB: Driver> LeaseDelivery<SqlxHost<DB>> {
     /// the acknowledgment commit together. This calls [`settle_in`](Self::settle_in), so
     /// it sends the same statement as the code that is model-checked.
     ///
+    /// On SQLite, begin the transaction with `BEGIN IMMEDIATE`. A transaction that has only read so far
+    /// cannot write after another connection has, for example to renew the lease.
+    ///
     /// # Errors
     /// Returns [`ClaimError::LeaseLost`] if another worker has taken the job over, and
     /// [`ClaimError::RolledBack`] if the server has rolled the transaction back. **Roll back on

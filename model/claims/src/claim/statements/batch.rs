@@ -185,6 +185,7 @@ impl SqlBuilder<'_> {
     /// batches must lock in id order.
     fn where_all_held(&self, w: &mut SqlWriter, rows: usize) {
         self.where_listed(w, 0..rows);
+        self.require_intent(w);
         if !self.has_token() || mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
             return;
         }

@@ -81,10 +81,31 @@ impl SqlBuilder<'_> {
         }
     }
 
+    /// Writes a predicate that holds only for the arguments of an acknowledgment on this table.
+    ///
+    /// Behind a pooler that does not track prepared statements, PostgreSQL can run another client's
+    /// statement of the same name. Without this predicate, a retry could then finish its job. Advisory
+    /// locks need a direct connection anyway.
+    pub(super) fn require_intent(&self, w: &mut SqlWriter) {
+        if self.dialect == Dialect::Postgres && self.options.strategy != ClaimStrategy::Advisory {
+            let schema = self.table.schema.as_deref().unwrap_or_default();
+            let name = schema.bytes().chain(self.table.name.bytes());
+            let sum = name.fold(0_u32, |sum, byte| {
+                sum.wrapping_mul(31).wrapping_add(byte.into())
+            });
+            // It is negative, so that it is unlikely to be an id, a counter or a time.
+            let number = -i64::from(sum >> 1);
+            w.raw(" AND ")
+                .arg(Arg::Constant(number))
+                .raw(&format!(" = {number}"));
+        }
+    }
+
     fn done(&self) -> Statement {
         let mut w = self.writer();
         self.finish_rows(&mut w);
         self.where_settled(&mut w);
+        self.require_intent(&mut w);
         w.finish()
     }
 

@@ -65,12 +65,12 @@ fn one_statement_checks_each_token_and_locks_in_id_order() {
     let expiry = "2026-11-30 12:00:31.12425+00";
     assert_eq!(
         log.concat().replace('"', "").replace(expiry, "t"),
-        "1 WITH held AS (SELECT id FROM job WHERE id IN ($1, $2) \
-         AND CASE WHEN id = $1 THEN attempt = $3 AND until IN ($4, $5) \
-         WHEN id = $2 THEN attempt = $6 AND until IN ($7, $8) END \
+        "1 WITH held AS (SELECT id FROM job WHERE id IN ($1, $2) AND $3 = -52702 \
+         AND CASE WHEN id = $1 THEN attempt = $4 AND until IN ($5, $6) \
+         WHEN id = $2 THEN attempt = $7 AND until IN ($8, $9) END \
          ORDER BY id FOR UPDATE), \
          done AS (DELETE FROM job WHERE id IN (SELECT id FROM held) RETURNING id) \
-         SELECT id FROM done ORDER BY id [2, 1, 21, t, t, 11, t, t]"
+         SELECT id FROM done ORDER BY id [2, 1, -52702, 21, t, t, 11, t, t]"
     );
 }
 

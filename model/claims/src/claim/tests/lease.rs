@@ -77,7 +77,7 @@ fn claim_and_ack() {
         args(&log[1]),
         "2026-11-30 12:00:00.25+00, 2026-11-30 12:00:31+00"
     );
-    assert_eq!(args(&log[2]), "7, 2026-11-30 12:00:31+00");
+    assert_eq!(args(&log[2]), "7, 2026-11-30 12:00:31+00, -52702");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_fenced_token_is_the_count_after_the_claim_and_its_expiry() {
     });
     assert_eq!(
         args(host.take_log().last().unwrap()),
-        "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00"
+        "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00, -52702"
     );
 }
 
@@ -253,7 +253,7 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
         assert_eq!(result.map_err(|error| error.recovery()), expected);
         assert_eq!(
             args(host.take_log().last().unwrap()),
-            "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00"
+            "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00, -52702"
         );
     }
 }
@@ -294,7 +294,7 @@ fn heartbeat_renews_by_token_every_half_lease() {
         [
             "2026-11-30 12:00:46+00, 7, 2026-11-30 12:00:31+00",
             "2026-11-30 12:01:01+00, 7, 2026-11-30 12:00:46+00",
-            "7, 2026-11-30 12:01:01+00"
+            "7, 2026-11-30 12:01:01+00, -52702"
         ],
         "no renewal after the settlement"
     );
@@ -319,7 +319,7 @@ fn an_extension_that_fails_keeps_the_old_token() {
         });
         let log = host.take_log();
         assert!(
-            args(log.last().unwrap()).ends_with("7, 2026-11-30 12:00:31+00"),
+            args(log.last().unwrap()).ends_with("7, 2026-11-30 12:00:31+00, -52702"),
             "{log:?}"
         );
     }
@@ -362,7 +362,10 @@ fn a_settlement_waits_for_the_extension_in_flight() {
     // The renewal started at 15 s and took 3 s.
     assert_eq!(*settled_at.lock().unwrap(), 18 * SECOND);
     let log = host.take_log();
-    assert_eq!(args(log.last().unwrap()), "7, 2026-11-30 12:00:46+00");
+    assert_eq!(
+        args(log.last().unwrap()),
+        "7, 2026-11-30 12:00:46+00, -52702"
+    );
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn a_batch_is_settled_row_by_row_and_committed_once() {
     assert_eq!(
         log[3..],
         [
-            "1 DELETE FROM \"job\" WHERE \"id\" = $1 [7]",
+            "1 DELETE FROM \"job\" WHERE \"id\" = $1 AND $2 = -52702 [7, -52702]",
             "1 UPDATE \"job\" SET \"attempt\" = \"attempt\" + 1 WHERE \"id\" = $1 [8]",
             "1 COMMIT"
         ]

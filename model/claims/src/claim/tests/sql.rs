@@ -75,7 +75,7 @@ fn a_row_lock_claim_with_every_role() {
     let sql = |settlement| texts(&statements.settle, settlement);
     assert_eq!(
         sql(Settlement::Ack),
-        "UPDATE \"job\" SET \"done_at\" = $1 WHERE \"id\" = $2"
+        "UPDATE \"job\" SET \"done_at\" = $1 WHERE \"id\" = $2 AND $3 = -52702"
     );
     assert_eq!(
         sql(Settlement::Retry),
@@ -146,7 +146,7 @@ fn settlement_checks_the_token() {
     let weak = lease(&table, expiry());
     assert_eq!(
         settle(&weak, Settlement::Ack),
-        "DELETE FROM \"job\" WHERE \"id\" = $1 AND \"until\" = $2"
+        "DELETE FROM \"job\" WHERE \"id\" = $1 AND \"until\" = $2 AND $3 = -52702"
     );
     assert_eq!(
         text(&weak.renewal.extend),
@@ -157,7 +157,7 @@ fn settlement_checks_the_token() {
     assert_eq!(
         settle(&safe, Settlement::Ack),
         "DELETE FROM \"job\" \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4)"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4) AND $5 = -52702"
     );
     assert_eq!(
         settle(&safe, Settlement::Retry),
@@ -180,7 +180,7 @@ fn a_finished_row_loses_its_lease_and_keeps_its_attempts() {
     assert_eq!(
         settle(&texts, Settlement::Drop),
         "UPDATE \"job\" SET \"done_at\" = $1, \"until\" = NULL \
-         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IN ($4, $5)"
+         WHERE \"id\" = $2 AND \"attempt\" = $3 AND \"until\" IN ($4, $5) AND $6 = -52702"
     );
     assert_eq!(
         settle(&texts, Settlement::RetryAfter(Duration::ZERO)),
@@ -223,7 +223,7 @@ fn separate_fence_is_incremented_with_attempt() {
     assert_eq!(
         settle(&texts, Settlement::Ack),
         "DELETE FROM \"work\".\"job\" \
-         WHERE \"id\" = $1 AND \"claims\" = $2 AND \"until\" IN ($3, $4)"
+         WHERE \"id\" = $1 AND \"claims\" = $2 AND \"until\" IN ($3, $4) AND $5 = -762582918"
     );
 }
 
@@ -253,7 +253,7 @@ fn mutations_inject_their_bugs() {
     };
     assert_eq!(
         settle(&mutated(Mutation::SettleWithoutToken), Settlement::Ack),
-        "DELETE FROM \"job\" WHERE \"id\" = $1"
+        "DELETE FROM \"job\" WHERE \"id\" = $1 AND $2 = -52702"
     );
     assert_eq!(
         text(&mutated(Mutation::ExtendWithoutToken).renewal.extend),
@@ -263,7 +263,7 @@ fn mutations_inject_their_bugs() {
     assert!(text(&mutated(Mutation::RenewalWaits).renewal.extend).ends_with("FOR NO KEY UPDATE)"));
     assert!(
         settle(&mutated(Mutation::TokenWithoutExpiry), Settlement::Ack)
-            .ends_with("AND \"attempt\" = $2 AND \"until\" IS NOT NULL")
+            .ends_with("AND \"attempt\" = $2 AND \"until\" IS NOT NULL AND $3 = -52702")
     );
     assert!(
         claim(&mutated(Mutation::ClaimWithoutLease))
