@@ -69,5 +69,5 @@ async fn step(worker: Worker, left: Option<u32>, config: Config) -> Next {
         ..AdvisoryOptions::default()
     };
     let queue = Advisory::open(pool, dialect, config.table, options)?;
-    config.rounds.run(&queue, left).await
+    config.rounds.run(&queue, queue.pool(), left).await
 }

@@ -8,10 +8,11 @@ use rowlock_claims::claim::{
     ClaimIsolation, Handler, Job, JobError, JobPolicy, JobTransaction, Pool, Settlement,
     TransactionalHandler,
 };
-use rowlock_model::{DbError, Dialect, Host, Isolation, Session, Value, sql_text};
+use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, Session, Value, sql_text};
 
 use super::ActorError;
 use super::params::{Params, invalid_param};
+use super::worker::Rounds;
 
 /// The part of the library through which a worker runs its statements.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub(super) enum Api {
     /// A [`TransactionalHandler`] in the worker loop.
     #[default]
     Transactional,
-    /// A [`Handler`] in the worker loop, with a connection of its own in autocommit mode.
+    /// A [`Handler`] in the worker loop, with a connection of the pool in autocommit mode.
     Plain,
     /// The methods of a batch or a delivery.
     Manual,
@@ -94,12 +95,20 @@ impl Work {
             }
         }
         if let Some(duration) = self.duration {
-            // An ordinary sleep could end while a renewal is under way, so that every lease could
-            // expire. This one ends only if nothing else can happen, or through a clock advance.
-            host.name_step("handle");
-            host.background_sleep(duration).await;
+            pass_time(host, duration).await;
         }
         Ok(())
+    }
+}
+
+/// Lets `duration` pass in two halves, before each of which the other tasks catch up with the clock.
+///
+/// An ordinary sleep could end while a renewal is under way, and a single sleep could end before the
+/// timer of the heartbeat. Either would let the lease of a healthy worker expire.
+async fn pass_time(host: &impl Host, duration: Duration) {
+    for _ in 0..2 {
+        host.name_step("handle");
+        host.background_sleep(duration / 2).await;
     }
 }
 
@@ -154,9 +163,9 @@ impl<H: Host> TransactionalHandler<H> for InTransaction<'_, H> {
 
 /// A handler whose statements commit one by one. It retries the job if one of them fails.
 pub(super) struct InAutocommit<'a, H: Host> {
-    pub(super) pool: Pool<H>,
+    pub(super) pool: &'a Pool<H>,
     pub(super) work: &'a Work,
-    pub(super) settlement: Settlement,
+    pub(super) rounds: &'a Rounds,
 }
 
 impl<H: Host> Handler for InAutocommit<'_, H> {
@@ -164,12 +173,10 @@ impl<H: Host> Handler for InAutocommit<'_, H> {
         let Ok(mut session) = self.pool.acquire().await else {
             return Settlement::Retry;
         };
-        match self.work.run(self.pool.host(), &mut *session, job).await {
-            Ok(()) => {
-                session.put_back();
-                self.settlement
-            }
-            Err(_) => Settlement::Retry,
+        let result = self.work.run(self.pool.host(), &mut *session, job).await;
+        if !matches!(&result, Err(error) if error.class == ErrorClass::ConnectionLost) {
+            session.put_back();
         }
+        self.rounds.outcome(result)
     }
 }

@@ -73,7 +73,7 @@ async fn step(worker: Worker, left: Option<u32>, config: Config) -> Next {
     let pool = config.rounds.pool(worker);
     let queue = Lease::open(pool, dialect, config.table, config.options)?;
     if left == Some(1) || config.rounds.work.is_some() {
-        return config.rounds.run(&queue, left).await;
+        return config.rounds.run(&queue, queue.pool(), left).await;
     }
     let handler = SlowHandler {
         host: queue.host().clone(),

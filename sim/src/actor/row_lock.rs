@@ -51,5 +51,5 @@ async fn step(worker: Worker, remaining: Option<u32>, config: Config) -> Next {
     let dialect = worker.sessions[0].dialect();
     let pool = config.rounds.pool(worker);
     let queue = RowLock::open(pool, dialect, config.table, config.options)?;
-    config.rounds.run(&queue, remaining).await
+    config.rounds.run(&queue, queue.pool(), remaining).await
 }

@@ -18,10 +18,10 @@
 //!
 //! | parameter | default | meaning |
 //! | --- | --- | --- |
-//! | `handler` | `"transactional"` | or `"plain"`, whose statements commit one by one, or `"manual"`; see [`super::manual`] |
-//! | `transaction` | `"read committed"` | or `"default"`, `"repeatable read"`, `"serializable"` |
+//! | `handler` | `"transactional"` | or `"plain"`, whose statements commit one by one on a free session, or `"manual"`; see [`super::manual`] |
+//! | `transaction` | `"read committed"` | or `"default"`, `"repeatable read"`, `"serializable"`; a manual round with leases uses the session's level |
 //! | `best_effort` | `false` | whether the handler ignores the errors of its statements |
-//! | `duration` | | how long the handler goes on after its last statement |
+//! | `duration` | | how long the handler goes on after its last statement, as two sleeps |
 //! | `attempts` | no limit | the number of attempts after which a job is dead-lettered |
 //! | `backoff` | none | the delay before a failed job is due again |
 //! | `timeout` | none | how long the handler may take |
@@ -61,11 +61,11 @@ impl Rounds {
 
     /// Returns a pool with as many connections as the process has sessions.
     pub(super) fn pool(&self, worker: Worker) -> Pool<SimHost> {
-        match self.work {
-            None => Pool::with_sessions(worker.host, worker.sessions),
+        match self.work.as_ref().map(|work| work.api) {
+            None | Some(Api::Plain) => Pool::with_sessions(worker.host, worker.sessions),
             // The library may end a handler's transaction by dropping its connection. That would
             // not close a session that the explorer has opened.
-            Some(_) => Pool::new(worker.host, worker.sessions.len()),
+            Some(Api::Transactional | Api::Manual) => Pool::new(worker.host, worker.sessions.len()),
         }
     }
 
@@ -75,7 +75,12 @@ impl Rounds {
     }
 
     /// Runs up to `left` rounds, until the worker would pause.
-    pub(super) async fn run(&self, queue: &impl ManualRound, left: Option<u32>) -> Next {
+    pub(super) async fn run<Q: ManualRound>(
+        &self,
+        queue: &Q,
+        pool: &Pool<Q::Host>,
+        left: Option<u32>,
+    ) -> Next {
         let Some(work) = &self.work else {
             return self.run_loop(queue, &self.settlement, left).await;
         };
@@ -87,9 +92,9 @@ impl Rounds {
             }
             Api::Plain => {
                 let handler = InAutocommit {
-                    pool: Pool::new(host.clone(), 1),
+                    pool,
                     work,
-                    settlement: self.settlement,
+                    rounds: self,
                 };
                 self.run_loop(queue, &handler, left).await
             }
