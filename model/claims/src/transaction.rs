@@ -9,6 +9,7 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value, sql_text,
 };
 
+use crate::REPLY_LIMIT;
 use crate::retry::Begin;
 
 /// An open transaction on any [`Session`]. It is a `Session` itself, and rolls back if it is dropped
@@ -87,7 +88,7 @@ impl<'s, S: Session> Transaction<'s, S> {
         if self.has_failed {
             return Err(aborted());
         }
-        let result = self.session.execute("COMMIT", &[]).await?;
+        let result = end(self.session, "COMMIT").await?;
         self.is_open = false;
         match &*result.tag {
             "ROLLBACK" => Err(aborted()),
@@ -102,7 +103,7 @@ impl<'s, S: Session> Transaction<'s, S> {
     /// Returns the error from the database. Nothing is committed in any case.
     pub async fn rollback(mut self) -> Result<(), DbError> {
         self.is_open = false;
-        self.session.execute("ROLLBACK", &[]).await.map(drop)
+        end(self.session, "ROLLBACK").await.map(drop)
     }
 
     /// Checks that `sql` may be sent. It must not begin or end a transaction, and after a failed
@@ -208,6 +209,12 @@ impl<S: Session> Drop for Transaction<'_, S> {
             queue_rollback(self.session);
         }
     }
+}
+
+/// Sends `COMMIT` or `ROLLBACK`, and waits for a limited time.
+pub(crate) async fn end(session: &mut impl Session, sql: &str) -> Result<QueryResult, DbError> {
+    session.limit_next_request(REPLY_LIMIT);
+    session.execute(sql, &[]).await
 }
 
 /// Rolls back without waiting for the result, for a destructor, which cannot await.

@@ -141,7 +141,7 @@ impl Slots {
     /// itself be blocked by the transaction that writes the outcome.
     ///
     /// With [`super::TokenRule::Expiry`] the token may then be stale, so the settlement can report
-    /// a lost lease although no other worker took it. A fenced token covers both results.
+    /// a lost lease although no other worker took it. A fencing token covers both results.
     pub(super) fn begin_settle_nowait(&self, key: SlotKey) -> Result<Settling<'_>, Lost> {
         self.try_settle(key, true).unwrap_or(Err(Lost))
     }

@@ -1,7 +1,7 @@
 //! Lease tokens, clocks and durations.
 //!
 //! A counter in the row tells the claims of that row apart, but starts afresh in a new row with the
-//! same id. A fenced token therefore also has the expiry that the row has while the claim lasts.
+//! same id. A fencing token therefore also has the expiry that the row has while the claim lasts.
 //! [`Expiries`] makes that value differ from the one that a claim of a new row writes.
 
 use std::time::Duration;

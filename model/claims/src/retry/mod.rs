@@ -31,7 +31,8 @@ use tracing::{Instrument, debug_span, info, warn};
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
 
-use crate::transaction::queue_rollback;
+use crate::REPLY_LIMIT;
+use crate::transaction::{end, queue_rollback};
 use crate::watch::{Watch, batch_error};
 
 /// The code that runs between a transaction's begin and its commit.
@@ -292,6 +293,7 @@ impl Begin {
 
     /// Begins the transaction on `session`.
     pub(crate) async fn send<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
+        session.limit_next_request(REPLY_LIMIT);
         if !self.is_script {
             return session.execute(&self.sql, &[]).await.map(drop);
         }
@@ -440,7 +442,7 @@ async fn commit<S: Session, R>(
     cause: Option<DbError>,
 ) -> Result<(), AttemptError<R>> {
     let ignore_tag = mutated!(policy.mutation, Mutation::IgnoreCommitTag);
-    match session.execute("COMMIT", &[]).await {
+    match end(session, "COMMIT").await {
         Ok(result) if &*result.tag == "ROLLBACK" && !ignore_tag => {
             Err(AttemptError::RolledBack(cause.unwrap_or_else(|| {
                 DbError::postgres("25P02", "the server answered COMMIT with ROLLBACK")
@@ -462,7 +464,7 @@ async fn roll_back<S: Session, R>(session: &mut S, failed: AttemptError<R>) -> A
     if matches!(&failed, AttemptError::Error(error) if lost(error)) {
         return failed;
     }
-    match (session.execute("ROLLBACK", &[]).await, failed) {
+    match (end(session, "ROLLBACK").await, failed) {
         // The session is unusable. Report the connection error so that the loop replaces it.
         (Err(error), AttemptError::Error(_)) if lost(&error) => AttemptError::Error(error),
         (_, failed) => failed,
