@@ -1,6 +1,7 @@
 //! Tests the library as a user would use it: the documented example, its failure message, the
 //! replay of the schedule that the failure writes, and the reports of code that never ran.
 
+mod cancellation;
 mod clock;
 mod effects;
 mod explanations;
