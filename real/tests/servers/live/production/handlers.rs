@@ -31,7 +31,7 @@ pub(super) fn add_tests(suite: &mut Suite) {
     );
     add!(
         suite,
-        a_timeout_ends_a_blocked_statement,
+        a_timeout_abandons_a_statement,
         [Postgres, MySql],
         Long
     );
@@ -243,56 +243,72 @@ async fn the_backoff_grows<DB: TestDriver>(db: Database<DB>) -> TestResult {
     Ok(())
 }
 
-/// Checks that a handler which never returns fails its job, with each strategy.
-async fn check_timeout<DB: TestDriver>(
-    db: &Database<DB>,
-    mut handler: TestHandler<DB>,
-) -> TestResult {
-    handler.policy.timeout = Some(Duration::from_millis(100));
-    handler.policy.max_attempts = Some(1);
-    for &strategy in db.strategies() {
-        db.reset(&[1]).await;
-        let queue = Queue::open(&db.host, db.table(strategy));
-        queue
-            .work_until(&handler, claiming(1), db.drained())
-            .await?;
-        assert_eq!(db.dead_letters().await, [1], "{strategy:?}");
-        assert_eq!(db.effects().await, [0; 0], "{strategy:?}");
-    }
-    Ok(())
-}
-
 async fn a_timeout_undoes_the_writes<DB: TestDriver>(db: Database<DB>) -> TestResult {
     db.create_tables().await;
-    for route in [Route::Statement, Route::Connection] {
-        let handler = TestHandler::new(&db, move |call| {
-            Box::pin(async move {
-                route.run(call.tx, &effect(1)).await?;
-                pending().await
-            })
-        });
-        check_timeout(&db, handler).await?;
+    for &strategy in db.strategies() {
+        for route in [Route::Statement, Route::Connection] {
+            db.reset(&[1]).await;
+            let mut handler = TestHandler::new(&db, move |call| {
+                Box::pin(async move {
+                    route.run(call.tx, &effect(1)).await?;
+                    pending().await
+                })
+            });
+            handler.policy.timeout = Some(Duration::from_millis(100));
+            handler.policy.max_attempts = Some(1);
+            let queue = Queue::open(&db.host, db.table(strategy));
+            queue
+                .work_until(&handler, claiming(1), db.drained())
+                .await?;
+            assert_eq!(db.dead_letters().await, [1], "{strategy:?}, {route:?}");
+            assert_eq!(db.effects().await, [0; 0], "{strategy:?}, {route:?}");
+        }
     }
     Ok(())
 }
 
-/// The statement waits for a lock that is held until the test ends.
-async fn a_timeout_ends_a_blocked_statement<DB: TestDriver>(db: Database<DB>) -> TestResult {
-    db.create_tables().await;
-    db.run("CREATE TABLE busy (id int PRIMARY KEY); INSERT INTO busy VALUES (1)")
-        .await;
-    let mut rival = db.pool.begin().await?;
-    DB::run_raw(&mut rival, "SELECT * FROM busy FOR UPDATE").await?;
-    for route in [Route::Statement, Route::Connection] {
-        let handler = TestHandler::new(&db, move |mut call| {
+/// A statement of the first job waits for a lock. The server may keep that job's claim for as long
+/// as the statement waits, but the worker must go on to the second job. The cases run together,
+/// because each takes as long as the library waits for a reply.
+async fn a_timeout_abandons_a_statement<DB: TestDriver>(shared: Database<DB>) -> TestResult {
+    let routes = [Route::Statement, Route::Connection];
+    let strategies = shared.strategies().iter();
+    let cases = strategies.flat_map(|&strategy| routes.map(|route| (strategy, route)));
+    let cases = cases.map(async |(strategy, route)| {
+        let db = Database::<DB>::create(shared.dialect).await;
+        db.create_tables().await;
+        db.reset(&[1, 2]).await;
+        let mut rival = db.pool.begin().await?;
+        DB::run_raw(&mut rival, "SELECT * FROM account FOR UPDATE").await?;
+        let mut handler = TestHandler::new(&db, move |mut call| {
             Box::pin(async move {
-                call.write(1).await?;
-                route.run(call.tx, "DELETE FROM busy").await
+                call.write(call.id).await?;
+                if call.number == 1 {
+                    route.run(call.tx, "DELETE FROM account").await?;
+                }
+                Ok(())
             })
         });
-        check_timeout(&db, handler).await?;
-    }
-    Ok(())
+        handler.policy.timeout = Some(Duration::from_secs(2));
+        handler.policy.max_attempts = None;
+        let unblock = async {
+            while db.jobs().await.contains(&2) {
+                tokio::time::sleep(SHORT_LEASE).await;
+            }
+            drop(rival);
+            db.drained().await;
+        };
+        let options = WorkerOptions {
+            poll_interval: SHORT_LEASE,
+            ..claiming(1)
+        };
+        let queue = Queue::open(&db.host, db.table(strategy));
+        queue.work_until(&handler, options, unblock).await?;
+        assert_eq!(db.effects().await, [1, 2], "{strategy:?}, {route:?}");
+        assert_eq!(db.balances().await, [0, 0], "{strategy:?}, {route:?}");
+        Ok(())
+    });
+    join_all(cases).await.into_iter().collect()
 }
 
 /// The handler ignores the loss of its connection, which must not be replaced behind its back.

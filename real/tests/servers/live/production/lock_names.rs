@@ -65,7 +65,11 @@ async fn any_key_can_be_locked(db: Database<MySql>) -> TestResult {
         (TEXT, "REPEAT('🌮', 70)", "REPEAT('🌮', 71)"),
         (TEXT, "REPEAT('語', 50)", "REPEAT('語', 51)"),
         ("varchar(20) CHARACTER SET latin1", "x'e4'", "x'df'"),
-        ("varchar(20) CHARACTER SET utf16", "'🌮'", "'🍕'"),
+        (
+            "varchar(20) CHARACTER SET utf16 COLLATE utf16_bin",
+            "'🌮'",
+            "'🍕'",
+        ),
         ("binary(4)", "x'01ff9c2d'", "x'01fe9c2d'"),
         ("binary(4)", "x'00000001'", "x'00000002'"),
         ("varbinary(200)", "REPEAT(x'ff', 99)", "REPEAT(x'fe', 99)"),

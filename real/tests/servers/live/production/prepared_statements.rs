@@ -82,27 +82,18 @@ async fn a_pooler_mixes_up_clients(db: Database<Postgres>) -> TestResult {
     db.reset(&[1, 2]).await;
     let pooler = PgBouncer::start_with(shared_server(), 2, "", "max_prepared_statements = 0\n")?;
     let options = Postgres::options(&pooler.directory().join(POSTGRES_SOCKET), &db.name);
-    let [own, foreign] = [(); 2].map(|()| pool_options(1).connect_lazy_with(options.clone()));
-    let queue = Queue::open(
-        &host_on::<Postgres>(&own).await,
-        db.table(ClaimStrategy::RowLock),
-    );
-    queue.round(&Settlement::Ack, 1).await?;
+    let new_pool = || pool_options::<Postgres>(1).connect_lazy_with(options.clone());
+    let table = db.table(ClaimStrategy::RowLock);
+    let retrying = Queue::open(&host_on(&new_pool()).await, table.clone());
+    let acknowledging = Queue::open(&host_on(&new_pool()).await, table);
+    retrying.round(&Settlement::Retry, 1).await?;
 
-    // The first server connection is busy from here on, so the other clients get the second one.
-    let blocker = pool_options::<Postgres>(1).connect_lazy_with(options.clone());
-    let _busy = blocker.begin().await?;
-    let query = sqlx::query("SELECT $1::text, $2::text, $3::text, $4::text");
-    query
-        .bind("a")
-        .bind("b")
-        .bind("c")
-        .bind("d")
-        .execute(&foreign)
-        .await?;
-    queue
-        .work_until(&Settlement::Ack, claiming(1), db.drained())
-        .await?;
+    // The first server connection is busy from here on, so both workers get the second one.
+    let _busy = new_pool().begin().await?;
+    acknowledging.round(&Settlement::Ack, 1).await?;
+    assert_eq!(db.jobs().await, [2]);
+    let round = retrying.round(&Settlement::Retry, 1).await;
+    assert_eq!(db.jobs().await, [2], "{round:?}");
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use rowlock_claims::claim::{
 };
 use rowlock_claims::sqlx::TransactionSession;
 use rowlock_model::{Dialect, Session};
+use sqlx::Sqlite;
 
 use super::Suite;
 use super::database::{Database, TestDriver, effect, host_on};
@@ -30,8 +31,7 @@ pub(super) fn add_tests(suite: &mut Suite) {
         [Postgres, MySql],
         Everywhere
     );
-    add!(suite, a_deferred_transaction, [Sqlite]);
-    add!(suite, a_handler_outlasts_its_lease, [Sqlite]);
+    add!(suite, a_transaction_outlasts_its_lease, [Sqlite]);
 }
 
 /// Waits until the value of a query changes.
@@ -205,43 +205,29 @@ async fn a_handler_spans_renewals<DB: TestDriver>(db: Database<DB>) -> TestResul
     Ok(())
 }
 
-async fn a_deferred_transaction<DB: TestDriver>(db: Database<DB>) -> TestResult {
-    db.create_tables().await;
-    let mut results = Vec::new();
-    for (id, mode) in [(1, "DELETE"), (2, "WAL")] {
-        db.run(&format!("PRAGMA journal_mode = {mode}")).await;
-        db.reset(&[id]).await;
-        let table = db.table(ClaimStrategy::Lease);
-        let queue = open_lease(&db.host, table, leases_of(SHORT_LEASE));
-        let mut delivery = queue.claim(1).await?.pop().ok_or("no job")?;
-        let mut tx = db.pool.begin().await?;
-        DB::run_raw(&mut tx, "SELECT * FROM job").await?;
-        tokio::time::sleep(SHORT_LEASE).await;
-        results.push(delivery.ack_in(&mut tx).await);
-        tx.rollback().await?;
-        delivery.forget();
-    }
-    assert_eq!(results, [Ok(()), Ok(())]);
-    Ok(())
-}
-
-/// A transaction on SQLite keeps the heartbeat from writing, but it also keeps rivals from claiming.
-async fn a_handler_outlasts_its_lease<DB: TestDriver>(db: Database<DB>) -> TestResult {
-    assert_eq!(db.dialect, Dialect::Sqlite);
+/// A write transaction on SQLite keeps the heartbeat from writing, but it also keeps rivals from
+/// claiming. A deferred transaction would fail after any other write, such as a renewal.
+async fn a_transaction_outlasts_its_lease(db: Database<Sqlite>) -> TestResult {
     db.create_tables().await;
     db.reset(&[1, 2]).await;
+    let table = db.table(ClaimStrategy::Lease);
+    let queue = open_lease(&db.host, table, leases_of(SHORT_LEASE));
+    let mut delivery = queue.claim(1).await?.pop().ok_or("no job")?;
+    let mut tx = db.pool.begin_with("BEGIN IMMEDIATE").await?;
+    Sqlite::run_raw(&mut tx, "SELECT * FROM job").await?;
+    tokio::time::sleep(SHORT_LEASE).await;
+    delivery.ack_in(&mut tx).await?;
+    tx.commit().await?;
+
     let handler = TestHandler::new(&db, |mut call| {
         Box::pin(async move {
             call.tx.execute("SELECT * FROM job", &[]).await?;
-            if call.id == 1 {
-                tokio::time::sleep(2 * SHORT_LEASE).await;
-            }
+            tokio::time::sleep(2 * SHORT_LEASE).await;
             call.write(call.id).await
         })
     });
-    let table = db.table(ClaimStrategy::Lease);
-    let queue = Queue::open_with(&db.host, table, SHORT_LEASE, None);
-    assert_eq!(queue.round(&handler, 2).await?.settled, 2);
-    assert_eq!(db.effects().await, [1, 2]);
+    Queue::Lease(queue).round(&handler, 1).await?;
+    assert_eq!(db.effects().await, [2]);
+    assert_eq!(db.jobs().await, [0; 0]);
     Ok(())
 }
