@@ -5,6 +5,7 @@
 //! `tracing` output, because a wrapper around `SqlxHost` would no longer be the production host.
 
 use std::fmt;
+use std::io::Write;
 
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -46,7 +47,7 @@ impl Event {
             Event::Error(message) => format!("error {}", message.escape_debug()),
         };
         // Standard output is line-buffered. If the reader is gone, this process will exit soon too.
-        let _ = TASK.try_with(|task| println!("{task} {text}"));
+        let _ = TASK.try_with(|task| writeln!(std::io::stdout(), "{task} {text}"));
     }
 
     /// Returns the index of the task that has reported a line, and its event.
