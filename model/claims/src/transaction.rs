@@ -2,12 +2,14 @@
 
 use std::pin::pin;
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use rowlock_codec::command::{controls_transaction, is_rollback_to_savepoint, leading_tokens};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value, sql_text,
 };
 
+use crate::REPLY_LIMIT;
 use crate::retry::Begin;
 
 /// An open transaction on any [`Session`]. It is a `Session` itself, and rolls back if it is dropped
@@ -86,7 +88,7 @@ impl<'s, S: Session> Transaction<'s, S> {
         if self.has_failed {
             return Err(aborted());
         }
-        let result = self.session.execute("COMMIT", &[]).await?;
+        let result = end(self.session, "COMMIT").await?;
         self.is_open = false;
         match &*result.tag {
             "ROLLBACK" => Err(aborted()),
@@ -101,7 +103,7 @@ impl<'s, S: Session> Transaction<'s, S> {
     /// Returns the error from the database. Nothing is committed in any case.
     pub async fn rollback(mut self) -> Result<(), DbError> {
         self.is_open = false;
-        self.session.execute("ROLLBACK", &[]).await.map(drop)
+        end(self.session, "ROLLBACK").await.map(drop)
     }
 
     /// Checks that `sql` may be sent. It must not begin or end a transaction, and after a failed
@@ -188,6 +190,13 @@ impl<S: Session> Session for Transaction<'_, S> {
         Ok(batch)
     }
 
+    fn limit_next_request(&mut self, limit: Duration) {
+        // A limit for a statement that is not sent would apply to a later one.
+        if !self.has_failed {
+            self.session.limit_next_request(limit);
+        }
+    }
+
     /// Rolls back. The underlying session stays open.
     async fn close(self) -> Result<(), DbError> {
         self.rollback().await
@@ -197,12 +206,23 @@ impl<S: Session> Session for Transaction<'_, S> {
 impl<S: Session> Drop for Transaction<'_, S> {
     fn drop(&mut self) {
         if self.is_open {
-            // `drop` cannot await, but one poll is enough. A session queues a statement when its
-            // future is first polled, and runs it even if the future is then dropped.
-            let rollback = pin!(self.session.execute("ROLLBACK", &[]));
-            let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
+            queue_rollback(self.session);
         }
     }
+}
+
+/// Sends `COMMIT` or `ROLLBACK`, and waits for a limited time.
+pub(crate) async fn end(session: &mut impl Session, sql: &str) -> Result<QueryResult, DbError> {
+    session.limit_next_request(REPLY_LIMIT);
+    session.execute(sql, &[]).await
+}
+
+/// Rolls back without waiting for the result, for a destructor, which cannot await.
+pub(crate) fn queue_rollback(session: &mut impl Session) {
+    // One poll is enough. A session queues a statement when its future is first polled, and runs it
+    // even if the future is then dropped.
+    let rollback = pin!(session.execute("ROLLBACK", &[]));
+    let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
 }
 
 #[cfg(test)]

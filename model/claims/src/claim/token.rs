@@ -1,20 +1,28 @@
 //! Lease tokens, clocks and durations.
+//!
+//! A counter in the row tells the claims of that row apart, but starts afresh in a new row with the
+//! same id. A fencing token therefore also has the expiry that the row has while the claim lasts.
+//! [`Expiries`] makes that value differ from the one that a claim of a new row writes.
 
 use std::time::Duration;
 
 /// Microseconds per second.
 const SECOND: i64 = 1_000_000;
 
+/// The limit on the signature in [`Expiries::Signed`], in microseconds. It is a prime.
+const MAX_SIGNATURE: i64 = 997;
+
 /// How the lease strategy identifies the current holder of a row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum TokenRule {
     /// A fencing token: a counter that every claim increments (the `fence` column, or else the
-    /// attempt column). A worker holds a row while the counter still has the value from its claim
-    /// and the lease has not been released.
+    /// attempt column). A worker holds a row while the counter still has the value from its claim,
+    /// and the row has an expiry that this worker has written.
     ///
-    /// No two claims of a row have the same token, and a renewal does not change it. The holder is
+    /// No two claims of a row have the same counter, and a renewal does not change it. The holder is
     /// therefore identified correctly even after two claims in the same second, a clock that jumps
-    /// backward, or a lost response to a renewal.
+    /// backward, or a lost response to a renewal. The expiry tells the row from a new one that has
+    /// the same id.
     #[default]
     Fenced,
     /// The lease expiry itself, in whole seconds, identifies the holder. This needs no extra
@@ -47,15 +55,155 @@ pub struct Token {
     pub expiry_micros: i64,
     /// The fencing token, if the table has one.
     pub fence: Option<i64>,
+    /// The lowest and the highest value that the row's expiry can have while the claim lasts.
+    pub(super) earliest_micros: i64,
+    pub(super) latest_micros: i64,
 }
 
 impl Token {
-    /// Returns the token after a renewal until `expiry_micros`.
-    #[must_use]
-    pub(super) fn extended(self, expiry_micros: i64) -> Token {
+    /// Returns the token of a claim that has written `expiry_micros`. The column may have dropped
+    /// some or all digits of the fraction.
+    pub(super) fn written(expiry_micros: i64, fence: Option<i64>) -> Token {
         Token {
             expiry_micros,
+            fence,
+            earliest_micros: round_down(expiry_micros),
+            latest_micros: expiry_micros,
+        }
+    }
+
+    /// Returns the token for a row that the server has reported to have the expiry `stored_micros`.
+    #[must_use]
+    pub(super) fn stored(self, stored_micros: i64) -> Token {
+        Token {
+            earliest_micros: stored_micros,
+            latest_micros: stored_micros,
             ..self
+        }
+    }
+
+    /// Returns the token after a renewal until `expiry_micros`. With a counter, a renewal never
+    /// shortens the lease.
+    #[must_use]
+    pub(super) fn renewed(self, expiry_micros: i64) -> Token {
+        let new = Token::written(expiry_micros, self.fence);
+        if self.fence.is_none() {
+            return new;
+        }
+        Token {
+            earliest_micros: self.earliest_micros.max(new.earliest_micros),
+            latest_micros: self.latest_micros.max(new.latest_micros),
+            ..new
+        }
+    }
+
+    /// Returns the token with which an outcome may be sent again if it is unknown whether it was
+    /// stored, or `None` if there is none.
+    ///
+    /// If the outcome was stored, the row may be gone, and a new one with its id may have been
+    /// claimed within the same second. Only the fraction of the expiry tells those two apart.
+    pub(super) fn for_resending(self) -> Option<Token> {
+        let has_fraction = self.latest_micros != round_down(self.latest_micros);
+        let is_one_second = round_down(self.earliest_micros) == round_down(self.latest_micros);
+        (self.fence.is_some() && has_fraction && is_one_second).then(|| Token {
+            earliest_micros: self.earliest_micros.max(round_down(self.latest_micros) + 1),
+            ..self
+        })
+    }
+}
+
+/// How a queue chooses the expiries of its leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiries {
+    /// Whole seconds, for [`TokenRule::Expiry`].
+    WholeSeconds,
+    /// The server computes each expiry while it holds the row's lock, and the worker reads it back. A
+    /// later claim writes a later expiry.
+    ByServer,
+    /// The worker reads its clock after it has locked the row, so a later claim writes a later expiry.
+    /// It does not learn how many digits the column has kept, so its token is a range. Two claims are
+    /// told apart if the first lease had expired, or if they are 64 microseconds apart in a column with
+    /// six digits.
+    Ordered,
+    /// The worker claims with a single statement, which can arrive long after it has read its clock.
+    /// Time then does not order the claims, so each expiry has a fraction of its own instead. That
+    /// comes from the clock and from the process's signature, and renewals keep it. The token is the
+    /// exact value that the column has stored, or two such values during a renewal.
+    Signed { signature_micros: i64 },
+}
+
+impl Expiries {
+    /// Returns the signed expiries of the process with this name.
+    pub(super) fn signed(process: &str) -> Expiries {
+        let mix = |sum, byte| (sum * 31 + i64::from(byte)) % MAX_SIGNATURE;
+        Expiries::Signed {
+            signature_micros: process.bytes().fold(0, mix) + 1,
+        }
+    }
+
+    /// Returns the expiry of a lease that is claimed at `now_micros`.
+    pub(super) fn of_claim(self, lease: LeaseDuration, now_micros: i64) -> i64 {
+        match self {
+            Expiries::WholeSeconds | Expiries::ByServer => lease.expiry(now_micros),
+            Expiries::Ordered => lease.fenced_expiry(now_micros),
+            // A column of whole seconds rounds this to the same second as the other kinds have.
+            Expiries::Signed { signature_micros } => {
+                let fraction = now_micros.rem_euclid(SECOND) / 2 - signature_micros;
+                lease.expiry(now_micros).saturating_add(fraction)
+            }
+        }
+    }
+
+    /// Returns the token for a row into which the expiry of `token` was written.
+    pub(super) fn narrow(self, token: Token) -> Token {
+        match self {
+            Expiries::Signed { .. } => token.stored(token.expiry_micros),
+            _ => token,
+        }
+    }
+
+    /// Returns whether the next renewal of `held` only repeats one whose outcome is unknown.
+    pub(super) fn repeats_renewal(self, held: Token) -> bool {
+        matches!(self, Expiries::Signed { .. }) && held.earliest_micros != held.latest_micros
+    }
+
+    /// Returns the expiry that a renewal of `held` writes at `now_micros`.
+    pub(super) fn of_renewal(self, lease: LeaseDuration, held: Token, now_micros: i64) -> i64 {
+        match self {
+            // A third possible value would not fit into the token.
+            _ if self.repeats_renewal(held) => held.latest_micros,
+            Expiries::Signed { .. } => {
+                let end = now_micros.saturating_add(lease.0 - MAX_SIGNATURE);
+                let missing = end.saturating_sub(held.latest_micros).max(0);
+                held.latest_micros.saturating_add(round_up(missing))
+            }
+            _ => self.of_claim(lease, now_micros),
+        }
+    }
+
+    /// Returns the token for as long as it is unknown whether a renewal of `held` that was sent at
+    /// `now_micros` has taken effect.
+    ///
+    /// The token gains only expiries that no claim writes after this lease has expired. So if a renewal
+    /// comes too late and its reply is lost, the lease counts as lost. There is one exception with a
+    /// host's clock. After a renewal in the last second of the lease, the token can include the expiry of
+    /// a claim that is made in exactly the microsecond with which that whole second ends.
+    pub(super) fn while_renewing(
+        self,
+        lease: LeaseDuration,
+        held: Token,
+        now_micros: i64,
+    ) -> Token {
+        let latest_micros = match self {
+            Expiries::ByServer => held.earliest_micros.saturating_add(lease.0 - 1),
+            Expiries::Ordered | Expiries::Signed { .. } if now_micros < held.earliest_micros => {
+                self.of_renewal(lease, held, now_micros)
+            }
+            _ => held.latest_micros,
+        };
+        Token {
+            latest_micros: held.latest_micros.max(latest_micros),
+            ..held
         }
     }
 }
@@ -84,6 +232,20 @@ impl LeaseDuration {
         round_up(now_micros.saturating_add(self.0))
     }
 
+    /// Like [`expiry`](Self::expiry), but with a fraction of a second that grows with the fraction of
+    /// `now_micros`, so that a later claim writes a later expiry. The exception is a claim at exactly a
+    /// whole second, whose expiry is the lowest among those of the second that has just ended.
+    ///
+    /// The fraction has only the digits 0 to 4. A column with less precision therefore never rounds
+    /// it up, and the lease still ends within a second of its duration.
+    pub(super) fn fenced_expiry(self, now_micros: i64) -> i64 {
+        const STEPS_PER_SECOND: i64 = 5_i64.pow(6);
+        let step = now_micros.rem_euclid(SECOND) / (SECOND / STEPS_PER_SECOND);
+        let digit = |place| step / 5_i64.pow(place) % 5 * 10_i64.pow(place);
+        self.expiry(now_micros)
+            .saturating_add((0..6).map(digit).sum())
+    }
+
     /// Returns the duration in microseconds.
     pub fn as_micros(self) -> i64 {
         self.0
@@ -101,4 +263,9 @@ fn round_up(micros: i64) -> i64 {
         0 => micros,
         rest => micros.saturating_add(SECOND - rest),
     }
+}
+
+/// Rounds a time in microseconds down to a whole second.
+fn round_down(micros: i64) -> i64 {
+    micros.saturating_sub(micros.rem_euclid(SECOND))
 }

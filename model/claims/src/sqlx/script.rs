@@ -3,9 +3,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use rowlock_codec::command::{command_tag, has_command, leading_tokens, tokens};
-use rowlock_model::{Dialect, sql_text};
+use rowlock_model::{DbError, Dialect, sql_text};
 
 use crate::sync::Lock;
 
@@ -22,11 +24,16 @@ const SESSION_LOCKS: [&str; 5] = [
 const MAX_CACHED_SCRIPTS: usize = 256;
 const MAX_CACHED_SCRIPT_BYTES: usize = 16 * 1024;
 
+/// How often the time limit of a request can double.
+const MAX_DOUBLINGS: u32 = 6;
+
 /// The text of a request, and its statements.
 #[derive(Debug)]
 pub(super) struct Script {
     pub(super) sql: Arc<str>,
     pub(super) commands: Vec<Command>,
+    /// How often in a row this request has got no reply in time.
+    timeouts: AtomicU32,
 }
 
 impl Script {
@@ -38,7 +45,31 @@ impl Script {
         Script {
             sql: sql.into(),
             commands: commands.collect(),
+            timeouts: AtomicU32::new(0),
         }
+    }
+
+    /// Awaits `request`, which sends this script, and gives up if there is a `limit` and it passes.
+    ///
+    /// A server that is only slow, or that waits for a migration's lock, looks like one that has
+    /// vanished. The limit therefore doubles with each timeout in a row. A slow statement then
+    /// succeeds in the end, and abandoned ones do not pile up on the server.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Option<Duration>,
+        request: impl Future<Output = T>,
+    ) -> Result<T, DbError> {
+        let Some(limit) = limit else {
+            return Ok(request.await);
+        };
+        let timeouts = self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS);
+        let limit = limit.saturating_mul(1 << timeouts);
+        let result = tokio::time::timeout(limit, request).await;
+        let timeouts = if result.is_ok() { 0 } else { timeouts + 1 };
+        self.timeouts.store(timeouts, Ordering::Relaxed);
+        result.map_err(|_| {
+            DbError::connection_lost(format!("the server has not answered within {limit:?}"))
+        })
     }
 }
 
@@ -95,6 +126,27 @@ impl ScriptCache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limit_doubles_with_each_timeout_in_a_row_up_to_a_maximum() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().build().unwrap();
+        let script = Script::new("SELECT 1", Dialect::Postgres);
+        let limit = Some(Duration::from_micros(1));
+        let expect_timeout = |micros: u32| {
+            let request = script.within(limit, std::future::pending::<()>());
+            let message = format!("the server has not answered within {micros}µs");
+            assert_eq!(
+                runtime.block_on(request),
+                Err(DbError::connection_lost(message))
+            );
+        };
+        [1, 2, 4, 8, 16, 32, 64, 64]
+            .into_iter()
+            .for_each(expect_timeout);
+        assert_eq!(runtime.block_on(script.within(limit, async { 7 })), Ok(7));
+        expect_timeout(1);
+    }
 
     #[test]
     fn the_cache_reuses_scripts_and_stays_bounded() {

@@ -1,5 +1,8 @@
 //! The SQLite driver.
 
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
 use rowlock_model::{DbError, Dialect, ErrorClass, Value};
 use sqlx::error::{BoxDynError, DatabaseError};
 use sqlx::sqlite::{
@@ -16,6 +19,7 @@ impl Driver for Sqlite {
         connection: &'c mut SqliteConnection,
         sql: &str,
         args: Option<&[Value]>,
+        _is_named: bool,
     ) -> Result<Response<'c, Self>, DbError> {
         let mut arguments = SqliteArguments::default();
         for value in args.unwrap_or_default() {
@@ -24,6 +28,32 @@ impl Driver for Sqlite {
         }
         let sql = AssertSqlSafe(sql.to_owned());
         Ok(connection.fetch_many((sql, args.map(|_| arguments))))
+    }
+
+    fn forbid_commits(
+        connection: &mut SqliteConnection,
+        forbids: bool,
+    ) -> BoxFuture<'_, sqlx::Result<()>> {
+        Box::pin(async move {
+            let mut handle = connection.lock_handle().await?;
+            if forbids {
+                handle.set_commit_hook(|| false);
+            } else {
+                handle.remove_commit_hook();
+            }
+            Ok(())
+        })
+    }
+
+    fn database_identity(pool: &sqlx::Pool<Sqlite>) -> Option<Arc<str>> {
+        let options = pool.connect_options();
+        let path = options.get_filename();
+        // A file that does not exist yet cannot be resolved.
+        let path = path
+            .canonicalize()
+            .or_else(|_| std::path::absolute(path))
+            .ok()?;
+        Some(path.to_string_lossy().into())
     }
 
     fn rows_affected(summary: &SqliteQueryResult) -> u64 {

@@ -7,19 +7,23 @@ use rowlock_model::Dialect;
 use super::SqlOptions;
 use super::builder::SqlBuilder;
 use crate::claim::Mutation;
-use crate::claim::sql::{Arg, SqlWriter, Statement};
+use crate::claim::sql::{Arg, SqlWriter, Statement, TokenPart};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table};
 
 /// The maximum number of rows per statement. It bounds the number of parameters, and the number of
 /// distinct statements that a connection prepares.
 pub(in crate::claim) const MAX_BATCH_ROWS: usize = 100;
 
+/// The maximum number of rows in the statement of [`ack_locked_rows`](SqlBuilder::ack_locked_rows).
+/// A join may have 61 tables, but the server's time per table grows with their number.
+pub(in crate::claim) const MAX_JOINED_ROWS: usize = 20;
+
 /// The name of the CTE with the ids that a statement acknowledges while it also claims. The prefix
 /// keeps the name from hiding the user's table.
 pub(super) const DONE: &str = "rowlock_done";
 
-/// Builds the statement that acknowledges `rows` rows. With the lease strategy, it affects only the
-/// rows whose token matches, and returns their ids on PostgreSQL and SQLite.
+/// Builds the statement that acknowledges `rows` rows. It affects only the rows whose token
+/// matches. With the lease strategy, it returns their ids on PostgreSQL and SQLite.
 pub(in crate::claim) fn ack_batch(
     dialect: Dialect,
     table: &Table,
@@ -29,10 +33,12 @@ pub(in crate::claim) fn ack_batch(
     let builder = SqlBuilder::new(dialect, table, options)?;
     let mut w = builder.writer();
     if options.strategy == ClaimStrategy::Lease {
-        builder.ack_leases(&mut w, builder.lease_column()?, rows);
+        builder.ack_leases(&mut w, rows);
+    } else if options.strategy == ClaimStrategy::RowLock && builder.is_innodb() {
+        builder.ack_locked_rows(&mut w, rows);
     } else {
         builder.finish_rows(&mut w);
-        builder.where_listed(&mut w, 0..rows);
+        builder.where_all_held(&mut w, rows);
     }
     Ok(w.finish())
 }
@@ -41,7 +47,7 @@ impl SqlBuilder<'_> {
     /// Writes the statement that acknowledges a batch of leased rows. Two batches can contain the
     /// same rows, after a lease has expired or a batch is sent again. To avoid a deadlock between
     /// them, every batch locks its rows in id order.
-    fn ack_leases(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
+    fn ack_leases(&self, w: &mut SqlWriter, rows: usize) {
         let id = &self.table.id;
         match self.dialect {
             // UPDATE and DELETE have no ORDER BY, so a SELECT locks the rows first. If it has to
@@ -49,7 +55,7 @@ impl SqlBuilder<'_> {
             Dialect::Postgres => {
                 w.raw("WITH held AS (SELECT ").ident(id).raw(" FROM ");
                 self.table_name(w);
-                self.where_all_held(w, locked_until, rows);
+                self.where_all_held(w, rows);
                 w.raw(" ORDER BY ").ident(id).raw(" FOR UPDATE), done AS (");
                 self.finish_rows(w);
                 w.raw(" WHERE ").ident(id).raw(" IN (SELECT ").ident(id);
@@ -61,15 +67,45 @@ impl SqlBuilder<'_> {
             }
             Dialect::MySql | Dialect::MariaDb => {
                 self.finish_rows(w);
-                self.where_all_held(w, locked_until, rows);
+                self.where_all_held(w, rows);
                 w.raw(" ORDER BY ").ident(id);
             }
             Dialect::Sqlite => {
                 self.finish_rows(w);
-                self.where_all_held(w, locked_until, rows);
+                self.where_all_held(w, rows);
                 w.raw(" RETURNING ").ident(id);
             }
         }
+    }
+
+    /// Writes the statement that acknowledges a batch of locked rows on MySQL and MariaDB. It must not
+    /// read any other row, because another claim may have locked that row until its handlers end.
+    ///
+    /// For a list of ids, or a join with a derived table of ids, the optimizer may prefer to scan a
+    /// small table, and `FORCE INDEX` would need the name of the index. The statement therefore joins
+    /// the table with itself, once for each row. A table whose unique key equals a constant is read
+    /// through that key before the optimizer compares any costs.
+    fn ack_locked_rows(&self, w: &mut SqlWriter, rows: usize) {
+        let aliases = Vec::from_iter((0..rows).map(|row| format!("job_{row}")));
+        let tables = |w: &mut SqlWriter| {
+            // If the id's index is not unique, this spares the optimizer the search for a join order.
+            w.list(" STRAIGHT_JOIN ", &aliases, |w, alias| {
+                self.table_name(w);
+                w.raw(" AS ").raw(alias);
+            });
+        };
+        if let Some(processed_at) = &self.table.processed_at {
+            tables(w.raw("UPDATE "));
+            w.raw(" SET ").list(", ", &aliases, |w, alias| {
+                self.now(w.column(alias, processed_at).raw(" = "));
+            });
+        } else {
+            tables(w.raw("DELETE ").raw(&aliases.join(", ")).raw(" FROM "));
+        }
+        w.raw(" WHERE ").list(" AND ", 0..rows, |w, row| {
+            w.column(&aliases[row], &self.table.id);
+            w.raw(" = ").arg(Arg::BatchId(row));
+        });
     }
 
     /// Writes the CTE [`DONE`], which acknowledges the finished jobs on PostgreSQL, and a comma.
@@ -81,18 +117,18 @@ impl SqlBuilder<'_> {
         let id = &self.table.id;
         w.raw(DONE).raw(" AS (");
         self.finish_rows(w);
-        if let Some(locked_until) = &self.table.locked_until {
+        if self.is_lease() {
             self.where_selected(w, self.finished == 1, |w| {
                 w.raw("SELECT ").ident(id).raw(" FROM ");
                 self.table_name(w);
-                self.where_all_held(w, locked_until, self.finished);
+                self.where_all_held(w, self.finished);
                 w.raw(" FOR UPDATE");
                 if !mutated!(self.options.mutation, Mutation::ClaimBeforeAck) {
                     w.raw(" SKIP LOCKED");
                 }
             });
         } else {
-            self.where_listed(w, 0..self.finished);
+            self.where_all_held(w, self.finished);
         }
         w.raw(" RETURNING ").ident(id).raw("), ");
     }
@@ -140,38 +176,35 @@ impl SqlBuilder<'_> {
         w.raw(")");
     }
 
-    /// Writes a `WHERE` clause that matches each row of a batch only if the row still has the lease
-    /// token with which this worker claimed it.
+    /// Writes a `WHERE` clause that matches each row of a batch only if the row still has the
+    /// token with which this worker claimed it, if claims have a token.
     ///
     /// The tokens are compared in a `CASE`. Unlike a chain of `OR`, it does not make the expression
     /// deeply nested, and it leaves the id as the only column for which the planner can choose an
     /// index. That matters because InnoDB locks rows in the order of the chosen index, and all
     /// batches must lock in id order.
-    fn where_all_held(&self, w: &mut SqlWriter, locked_until: &str, rows: usize) {
+    fn where_all_held(&self, w: &mut SqlWriter, rows: usize) {
         self.where_listed(w, 0..rows);
-        if mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
+        self.require_intent(w);
+        if !self.has_token() || mutated!(self.options.mutation, Mutation::SettleWithoutToken) {
             return;
         }
-        let (token, held): (&str, fn(usize) -> Arg) = match self.fence {
-            Some(fence) => (fence, Arg::BatchFence),
-            None => (locked_until, Arg::BatchExpiry),
-        };
-        if mutated!(self.options.mutation, Mutation::BatchMixesTokens) {
-            w.raw(" AND ").ident(token).raw(" IN (");
+        if mutated!(self.options.mutation, Mutation::BatchMixesTokens)
+            && let Some(column) = self.fence.or(self.table.locked_until.as_ref())
+        {
+            let part = self.fence.map_or(TokenPart::Latest, |_| TokenPart::Fence);
+            w.raw(" AND ").ident(column).raw(" IN (");
             w.list(", ", 0..rows, |w, row| {
-                w.arg(held(row));
+                w.arg(Arg::BatchHeld(row, part));
             });
             w.raw(")");
             return;
         }
-        // A released row keeps the last holder's fencing token until it is claimed again, so also
-        // require that the row is leased.
-        w.raw(" AND CASE WHEN ").ident(locked_until);
-        w.raw(" IS NULL THEN FALSE");
+        w.raw(" AND CASE");
         for row in 0..rows {
             w.raw(" WHEN ").ident(&self.table.id).raw(" = ");
             w.arg(Arg::BatchId(row)).raw(self.id_cast()).raw(" THEN ");
-            w.ident(token).raw(" = ").arg(held(row));
+            self.token_matches(w, |part| Arg::BatchHeld(row, part));
         }
         w.raw(" END");
     }

@@ -7,7 +7,9 @@ use super::*;
 use crate::fake::{Call, FakeResponse};
 
 /// Returns a fake server with one job. `fail` can override any response.
-fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) -> FakeHost {
+pub(super) fn server(
+    mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static,
+) -> FakeHost {
     FakeHost::new(NOW, move |call: &Call| {
         fail(call).unwrap_or_else(|| {
             let result = match call.sql.split(' ').next() {
@@ -23,7 +25,7 @@ fn server(mut fail: impl FnMut(&Call) -> Option<FakeResponse> + Send + 'static) 
     })
 }
 
-fn open(host: &FakeHost, options: LeaseOptions) -> Lease<FakeHost> {
+pub(super) fn open(host: &FakeHost, options: LeaseOptions) -> Lease<FakeHost> {
     let table = small_table().locked_until("until");
     Lease::open(
         Pool::new(host.clone(), 4),
@@ -75,17 +77,20 @@ fn claim_and_ack() {
         args(&log[1]),
         "2026-11-30 12:00:00.25+00, 2026-11-30 12:00:31+00"
     );
-    assert_eq!(args(&log[2]), "7, 2026-11-30 12:00:31+00");
+    assert_eq!(args(&log[2]), "7, 2026-11-30 12:00:31+00, -52702");
 }
 
 #[test]
-fn a_fenced_token_is_the_count_after_the_claim() {
+fn a_fenced_token_is_the_count_after_the_claim_and_its_expiry() {
     let host = server(|_| None);
     host.run(async {
         let queue = open(&host, LeaseOptions::default());
         queue.claim(1).await.unwrap()[0].ack().await.unwrap();
     });
-    assert_eq!(args(host.take_log().last().unwrap()), "7, 2");
+    assert_eq!(
+        args(host.take_log().last().unwrap()),
+        "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00, -52702"
+    );
 }
 
 #[test]
@@ -246,7 +251,10 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
             queue.claim(1).await.unwrap()[0].ack().await
         });
         assert_eq!(result.map_err(|error| error.recovery()), expected);
-        assert_eq!(args(host.take_log().last().unwrap()), "7, 2");
+        assert_eq!(
+            args(host.take_log().last().unwrap()),
+            "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00, -52702"
+        );
     }
 }
 
@@ -262,7 +270,8 @@ fn dropped_delivery_is_released_in_background() {
     assert_eq!(
         log[2],
         "1 UPDATE \"job\" SET \"until\" = NULL \
-         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IS NOT NULL [7, 2]"
+         WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4) \
+         [7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00]"
     );
 }
 
@@ -285,7 +294,7 @@ fn heartbeat_renews_by_token_every_half_lease() {
         [
             "2026-11-30 12:00:46+00, 7, 2026-11-30 12:00:31+00",
             "2026-11-30 12:01:01+00, 7, 2026-11-30 12:00:46+00",
-            "7, 2026-11-30 12:01:01+00"
+            "7, 2026-11-30 12:01:01+00, -52702"
         ],
         "no renewal after the settlement"
     );
@@ -304,12 +313,13 @@ fn an_extension_that_fails_keeps_the_old_token() {
         host.run(async {
             let queue = open(&host, expiry_token_options());
             let mut delivery = queue.claim(1).await.unwrap().pop().unwrap();
-            host.sleep(Duration::from_secs(16)).await;
+            // The renewal has failed, and is not yet tried again.
+            host.sleep(Duration::from_millis(15_100)).await;
             delivery.ack().await.unwrap();
         });
         let log = host.take_log();
         assert!(
-            args(log.last().unwrap()).ends_with("7, 2026-11-30 12:00:31+00"),
+            args(log.last().unwrap()).ends_with("7, 2026-11-30 12:00:31+00, -52702"),
             "{log:?}"
         );
     }
@@ -352,7 +362,10 @@ fn a_settlement_waits_for_the_extension_in_flight() {
     // The renewal started at 15 s and took 3 s.
     assert_eq!(*settled_at.lock().unwrap(), 18 * SECOND);
     let log = host.take_log();
-    assert_eq!(args(log.last().unwrap()), "7, 2026-11-30 12:00:46+00");
+    assert_eq!(
+        args(log.last().unwrap()),
+        "7, 2026-11-30 12:00:46+00, -52702"
+    );
 }
 
 #[test]
