@@ -259,8 +259,11 @@ impl DbError {
             // MySQL and MariaDB: an object already exists or was already dropped, or a query that
             // must return one row returned several.
             "1007" | "1050" | "1051" | "1060" | "1061" | "1091" | "1304" | "1172" | "1242" => false,
+            // One code reports a missing routine and a missing savepoint. The latter is gone after the
+            // server has rolled back its transaction.
+            "1305" => !self.message.starts_with("SAVEPOINT"),
             code if code.len() < 5 => {
-                matches!(code, "1054" | "1064" | "1146" | "1305")
+                matches!(code, "1054" | "1064" | "1146")
                     || matches!(self.sqlstate().get(..2), Some("21" | "42"))
             }
             // PostgreSQL reports a position only for an error in the statement's text.

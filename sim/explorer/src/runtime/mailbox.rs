@@ -477,7 +477,13 @@ pub(super) fn install(mailbox: Option<Box<Mailbox>>) -> Option<Box<Mailbox>> {
 /// Calls `work` on the mailbox of the process being polled. Returns `None` outside a poll, which
 /// happens when the futures of a discarded process are dropped.
 pub(super) fn with<R>(work: impl FnOnce(&mut Mailbox) -> R) -> Option<R> {
-    MAILBOX.with(|cell| cell.borrow_mut().as_deref_mut().map(work))
+    // If `work` is not called, it must be dropped after the borrow has ended. It may own a session,
+    // whose destructor comes here too.
+    let called = MAILBOX.with(|cell| match cell.borrow_mut().as_deref_mut() {
+        Some(mailbox) => Ok(work(mailbox)),
+        None => Err(work),
+    });
+    called.ok()
 }
 
 /// Like [`with`], but panics outside a poll.
