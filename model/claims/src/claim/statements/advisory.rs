@@ -93,6 +93,10 @@ impl SqlBuilder<'_> {
             text(w.raw(" AND LENGTH(CONVERT("));
             text(w.raw(" USING utf8mb3)) = LENGTH("));
             w.raw(")");
+        } else {
+            // MariaDB accepts the bytes of a surrogate as text, which a client cannot decode.
+            text(w.raw(" AND HEX("));
+            w.raw(") NOT REGEXP '^(..)*ED[AB]'");
         }
         text(w.raw(", "));
         text(w.raw(", COALESCE(SHA2("));

@@ -494,9 +494,11 @@ fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
     let bytes = "CONCAT(LOWER(DATABASE()), '.', CONCAT_WS('', `tenant`))";
     let name = format!("CAST({bytes} AS CHAR)");
     let hash = format!("COALESCE(SHA2({name}, 256), SHA2({bytes}, 256))");
-    // MariaDB accepts every character, so only the length decides there.
+    // MariaDB accepts every character, and also the bytes of a surrogate, which are none.
     let on_mariadb = only(&advisory(Dialect::MariaDb, &table, false).candidates);
-    assert!(on_mariadb.contains(&format!("IF(CHAR_LENGTH({name}) <= 64, {name}, {hash})")));
+    assert!(on_mariadb.contains(&format!(
+        "IF(CHAR_LENGTH({name}) <= 64 AND HEX({name}) NOT REGEXP '^(..)*ED[AB]', {name}, {hash})"
+    )));
     let name = format!(
         "IF(CHAR_LENGTH({name}) <= 64 \
          AND LENGTH(CONVERT({name} USING utf8mb3)) = LENGTH({name}), {name}, {hash})"
