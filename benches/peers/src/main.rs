@@ -13,7 +13,8 @@ use clap::{Parser, ValueEnum, value_parser};
 use rowlock_claims::Dialect;
 use rowlock_claims::claim::ClaimStrategy;
 use rowlock_throughput::{
-    BenchDatabase, Chart, Estimate, Library, Load, Run, Target, strategies, svg,
+    BenchDatabase, Chart, Estimate, Library, Load, Recording, Run, Target, WholeRounds, strategies,
+    svg,
 };
 
 use crate::graphile_peer::Graphile;
@@ -102,6 +103,7 @@ async fn compare(args: &Args) -> Result<(), String> {
         bench
             .table(&mut report, "ruststream-sqlx", &Ruststream, loads.collect())
             .await?;
+        bench.bare_table(&mut report).await?;
         if dialect == Dialect::Postgres {
             let loads = bench.loads(ClaimStrategy::Lease);
             bench
@@ -284,6 +286,67 @@ impl Bench<'_> {
         let latency = run.latency(rate, self.duration).await?;
         let [p50, p99] = [latency.p50, latency.p99].map(|time| time.as_secs_f64() * 1000.0);
         Ok(format!("{p50:.1}, {p99:.1}"))
+    }
+
+    /// Compares one worker of each library with a bare connection that sends the same statements
+    /// as the claim library.
+    async fn bare_table(&self, report: &mut Report) -> Result<(), String> {
+        report.line(
+            "\nOne worker and a bare connection, without a producer:\n\n\
+             | Strategy | Batch | Bare connection, jobs/s | Rowlock to bare connection \
+             | Bare connection to ruststream-sqlx |\n| --- | ---: | ---: | --- | --- |",
+        );
+        for &strategy in strategies(self.database.dialect) {
+            for &batch in &self.args.batch {
+                let load = Load {
+                    strategy,
+                    batch,
+                    ..self.single_lease()
+                };
+                let row = self.bare_row(load).await;
+                report.line(&row.map_err(|reason| format!("{load:?}: {reason}"))?);
+            }
+        }
+        Ok(())
+    }
+
+    async fn bare_row(&self, load: Load) -> Result<String, String> {
+        let record = async |duration| Recording::new(&self.database, load, duration).await;
+        let recording = self.with_enough_time(record).await?;
+        let measure = async |turn: usize| {
+            let Some(library) = [Rowlock, Ruststream].get(turn) else {
+                return recording.replay(&self.database).await;
+            };
+            let load = library.fastest_settings(recording.load());
+            let drain = async |duration| {
+                let run = Run::new(&self.database, library, load).await?;
+                Ok(WholeRounds::of(&run.drain(duration).await?, load.batch))
+            };
+            Ok(self.with_enough_time(drain).await?.throughput())
+        };
+        let [ours, theirs, bare] = self.take_turns(measure, 3).await?;
+        Ok(format!(
+            "| {} | {} | {:.0} | {} | {} |",
+            load.strategy.name(),
+            load.batch,
+            median(&bare),
+            ratio(&ours, &bare),
+            ratio(&bare, &theirs),
+        ))
+    }
+
+    /// Calls `drain` with the duration of a run. If its worker has made only one claim, for example
+    /// because the server has stalled, calls it again with more time.
+    async fn with_enough_time<T>(
+        &self,
+        drain: impl AsyncFn(Duration) -> Result<Option<T>, String>,
+    ) -> Result<T, String> {
+        for factor in [1, 4, 16] {
+            if let Some(result) = drain(self.duration * factor).await? {
+                return Ok(result);
+            }
+        }
+        Err("the worker made only one claim; pass a larger --queue-size or --duration-ms".into())
     }
 
     /// Reports how much PostgreSQL writes for a job, because graphile_worker has another table.

@@ -14,9 +14,9 @@ mod work;
 
 pub use database::BenchDatabase;
 pub use handler::Handler;
-pub use overhead::Overhead;
+pub use overhead::{Overhead, Recording};
 pub use plot::{Chart, svg};
 pub use rowlock_real::{Target, is_optimized};
-pub use run::{Latency, Run};
+pub use run::{Latency, Run, WholeRounds};
 pub use statistics::Estimate;
 pub use work::{BuiltIn, Library, Load, claim_jobs, strategies};

@@ -2,6 +2,7 @@
 //! difference in time is what the library costs in addition to its statements.
 
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use rowlock_model::{BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, S
 use rowlock_real::{LiveHost, LiveSession, LiveTask};
 
 use crate::database::connect;
-use crate::{BenchDatabase, Handler, Library, Load, Run, claim_jobs};
+use crate::{BenchDatabase, BuiltIn, Handler, Library, Load, Run, WholeRounds, claim_jobs};
 
 /// What a job costs one busy worker of the claim library.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +28,7 @@ pub struct Overhead {
 
 impl Overhead {
     /// Measures one worker whose handler does nothing, for at most `duration`. Returns `None` if
-    /// the worker made only one claim in that time, or if the queue is too small for a second.
+    /// [`Recording::new`] does.
     ///
     /// # Errors
     /// Fails if a statement or the worker fails, or if a job is not handled exactly once.
@@ -36,6 +37,45 @@ impl Overhead {
         load: Load,
         duration: Duration,
     ) -> Result<Option<Overhead>, String> {
+        let Some(recording) = Recording::new(database, load, duration).await? else {
+            return Ok(None);
+        };
+        let jobs = recording.rounds.jobs as f64;
+        let commits_before = |end: usize| {
+            let requests = recording.requests[..end].iter();
+            commits(requests.map(|request| request.sql.as_str()))
+        };
+        let measured = &recording.measured;
+        let commits = commits_before(measured.end) - commits_before(measured.start);
+        Ok(Some(Overhead {
+            round_trips: measured.len() as f64 / jobs,
+            commits: commits as f64 / jobs,
+            of_bare: recording.rounds.throughput() / recording.replay(database).await?,
+        }))
+    }
+}
+
+/// The requests with which one worker of the claim library has drained a queue.
+#[derive(Debug)]
+pub struct Recording {
+    load: Load,
+    rounds: WholeRounds,
+    requests: Arc<[Request]>,
+    /// The indexes of the requests that were sent during `rounds`.
+    measured: Range<usize>,
+}
+
+impl Recording {
+    /// Records one worker whose handler does nothing, for at most `duration`. Returns `None` if
+    /// the worker made only one claim in that time, or if the queue is too small for a second.
+    ///
+    /// # Errors
+    /// Fails if a statement or the worker fails, or if a job is not handled exactly once.
+    pub async fn new(
+        database: &BenchDatabase,
+        load: Load,
+        duration: Duration,
+    ) -> Result<Option<Recording>, String> {
         let load = Load {
             workers: 1,
             handler: Duration::ZERO,
@@ -48,38 +88,47 @@ impl Overhead {
         };
         let run = Run::new(database, &recorder, load).await?;
         let calls = run.drain(duration).await?;
-        // Measure whole rounds: from the first job of the first claim to that of the last claim.
-        let jobs = (calls.len() - 1) / load.batch as usize * load.batch as usize;
-        if jobs == 0 {
+        let Some(rounds) = WholeRounds::of(&calls, load.batch) else {
             return Ok(None);
-        }
-        let from = calls[0].1;
-        let to = calls[jobs].1;
+        };
         let requests = recorder.requests.with(std::mem::take);
-        let first = requests.partition_point(|request| request.sent < from);
-        let end = requests.partition_point(|request| request.sent < to);
+        let first = requests.partition_point(|request| request.sent < rounds.from);
+        let end = requests.partition_point(|request| request.sent < rounds.to);
+        Ok(Some(Recording {
+            load,
+            rounds,
+            requests: requests.into(),
+            measured: first..end,
+        }))
+    }
 
-        let commits_in = |requests: &[Request]| commits(requests.iter().map(|r| r.sql.as_str()));
-        let commits = commits_in(&requests[..end]) - commits_in(&requests[..first]);
+    /// Returns the configuration of the recorded worker.
+    pub fn load(&self) -> Load {
+        self.load
+    }
 
+    /// Sends the requests again on bare connections, and returns the jobs per second.
+    ///
+    /// # Errors
+    /// Fails if a statement fails.
+    pub async fn replay(&self, database: &BenchDatabase) -> Result<f64, String> {
         // The recorded arguments fit again, because the new queue has the same rows.
-        Run::new(database, &recorder, load).await?;
+        Run::new(database, &BuiltIn::default(), self.load).await?;
+        let host = database.host("worker");
+        let requests = Arc::clone(&self.requests);
+        let Range { start, end } = self.measured;
         // Use a task, as the worker does. A caller of `block_on` takes longer to be woken.
         let bare = tokio::spawn(async move {
             let mut sessions = BTreeMap::new();
-            replay(&recorder.host, &mut sessions, &requests[..first]).await?;
+            send(&host, &mut sessions, &requests[..start]).await?;
             let started = Instant::now();
-            replay(&recorder.host, &mut sessions, &requests[first..end]).await?;
+            send(&host, &mut sessions, &requests[start..end]).await?;
             let elapsed = started.elapsed();
-            let rest = replay(&recorder.host, &mut sessions, &requests[end..]).await;
+            let rest = send(&host, &mut sessions, &requests[end..]).await;
             rest.map(|()| elapsed)
         });
-        let bare = bare.await.map_err(|error| error.to_string())??;
-        Ok(Some(Overhead {
-            round_trips: (end - first) as f64 / jobs as f64,
-            commits: commits as f64 / jobs as f64,
-            of_bare: bare.div_duration_f64(to - from),
-        }))
+        let elapsed = bare.await.map_err(|error| error.to_string())??;
+        Ok(self.rounds.jobs as f64 / elapsed.as_secs_f64())
     }
 }
 
@@ -103,6 +152,7 @@ fn commits<'a>(requests: impl Iterator<Item = &'a str>) -> usize {
     count
 }
 
+#[derive(Debug)]
 struct Request {
     session: usize,
     sent: Instant,
@@ -111,7 +161,7 @@ struct Request {
     args: Option<Vec<Value>>,
 }
 
-async fn replay(
+async fn send(
     host: &LiveHost,
     sessions: &mut BTreeMap<usize, LiveSession>,
     requests: &[Request],

@@ -28,6 +28,33 @@ pub struct Latency {
     pub p99: Duration,
 }
 
+/// The time from the first job of one worker's first claim to the first job of its last claim. Each
+/// job in that time is both claimed and acknowledged, and no connection has to be opened for it.
+#[derive(Clone, Copy, Debug)]
+pub struct WholeRounds {
+    pub(crate) jobs: usize,
+    pub(crate) from: Instant,
+    pub(crate) to: Instant,
+}
+
+impl WholeRounds {
+    /// Finds that time in the result of [`Run::drain`], for claims of `batch` rows. Returns `None`
+    /// if the worker has made fewer than two claims.
+    pub fn of(calls: &[(i64, Instant)], batch: u32) -> Option<WholeRounds> {
+        let jobs = calls.len().saturating_sub(1) / batch as usize * batch as usize;
+        (jobs > 0).then(|| WholeRounds {
+            jobs,
+            from: calls[0].1,
+            to: calls[jobs].1,
+        })
+    }
+
+    /// Returns the jobs per second.
+    pub fn throughput(&self) -> f64 {
+        self.jobs as f64 / (self.to - self.from).as_secs_f64()
+    }
+}
+
 /// A queue on which one measurement can be made. Every measurement fails if a statement or a worker
 /// fails, or if a job is lost, is handled twice, or is handled but not acknowledged.
 #[derive(Debug)]
