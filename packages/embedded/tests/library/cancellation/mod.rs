@@ -114,7 +114,6 @@ where
     };
     explorer
         .process("caller", caller)
-        .allow_invalid_sql()
         .check_effects_at_end("the caller finishes", |effects| {
             effects.iter().any(|effect| effect.name == "finished")
         })
