@@ -50,6 +50,8 @@ pub(crate) struct HostPool<H: Host> {
     pub(crate) record_unlocked: fn(&mut H::Session),
     /// Returns whether connecting would wait for a connection to be released.
     pub(crate) is_exhausted: fn(&H) -> bool,
+    /// Returns whether a connection may be used again without passing through the underlying pool.
+    pub(crate) is_reusable: fn(&H, &H::Session) -> bool,
 }
 
 impl<H: Host> std::fmt::Debug for Inner<H> {
@@ -225,6 +227,18 @@ impl<H: Host> Pooled<H> {
             && !self.tainted
         {
             match &self.pool.host_pool {
+                // The underlying pool pings a connection when it returns and when it leaves. A caller
+                // that needs a connection again before the task has run saves both round trips.
+                Some(host_pool) if (host_pool.is_reusable)(&self.pool.host, &session) => {
+                    self.pool.idle.with(|idle| idle.push(session));
+                    let pool = Arc::clone(&self.pool);
+                    let recycle = host_pool.recycle;
+                    self.pool.host.spawn(async move {
+                        if let Some(session) = pool.idle.with(Vec::pop) {
+                            recycle(session);
+                        }
+                    });
+                }
                 Some(host_pool) => (host_pool.recycle)(session),
                 None => self.pool.idle.with(|idle| idle.push(session)),
             }
@@ -304,5 +318,45 @@ impl<H: Host> DerefMut for Pooled<H> {
 impl<H: Host> std::fmt::Debug for Pooled<H> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Pooled")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::{Call, FakeHost};
+
+    /// Returns the number of connections that were opened for two uses, and that are open afterward.
+    fn use_twice(
+        is_reusable: fn(&FakeHost, &<FakeHost as Host>::Session) -> bool,
+        pause: Option<Duration>,
+    ) -> (usize, usize) {
+        let host = FakeHost::new(0, |_: &Call| Ok(QueryResult::default()));
+        let host_pool = HostPool {
+            recycle: drop,
+            record_unlocked: |_| {},
+            is_exhausted: |_| false,
+            is_reusable,
+        };
+        let pool = Pool::with_host_pool(host.clone(), 2, Some(host_pool));
+        host.run(async {
+            pool.acquire().await.unwrap().put_back();
+            if let Some(pause) = pause {
+                host.sleep(pause).await;
+            }
+            pool.acquire().await.unwrap().put_back();
+            host.sleep(Duration::from_secs(1)).await;
+        });
+        (host.take_log().len(), host.open_sessions())
+    }
+
+    #[test]
+    fn only_a_connection_that_is_needed_again_at_once_bypasses_the_underlying_pool() {
+        assert_eq!(use_twice(|_, _| true, None), (1, 0));
+        assert_eq!(
+            use_twice(|_, _| true, Some(Duration::from_micros(1))),
+            (2, 0)
+        );
+        assert_eq!(use_twice(|_, _| false, None), (2, 0));
     }
 }

@@ -55,6 +55,7 @@ mod session;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod state;
+mod timer;
 mod transaction;
 
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -136,13 +137,17 @@ impl<DB: Driver> SqlxHost<DB> {
     }
 
     /// Wraps the sqlx pool in the [`Pool`] type that a job queue is opened with. The wrapper keeps
-    /// no idle connections of its own, so the limits and health checks of the sqlx pool apply.
+    /// no idle connections of its own, so the limits and health checks of the sqlx pool apply. Only a
+    /// connection that is needed again at once skips those checks, for at most a second.
     pub fn claim_pool(&self) -> Pool<Self> {
         let max = self.pool.options().get_max_connections() as usize;
         let host_pool = HostPool {
             recycle: SqlxSession::release,
             record_unlocked: SqlxSession::record_unlocked,
             is_exhausted: Self::is_exhausted,
+            is_reusable: |host: &Self, session| {
+                session.is_reusable() && !host.pool.is_closed() && !host.is_exhausted()
+            },
         };
         Pool::with_host_pool(self.clone(), max, Some(host_pool))
     }

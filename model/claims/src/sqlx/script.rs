@@ -9,6 +9,7 @@ use std::time::Duration;
 use rowlock_codec::command::{command_tag, has_command, leading_tokens, tokens};
 use rowlock_model::{DbError, Dialect, sql_text};
 
+use super::timer::Timer;
 use crate::sync::Lock;
 
 /// The functions that acquire a lock for the rest of the session.
@@ -57,6 +58,7 @@ impl Script {
     pub(super) async fn within<T>(
         &self,
         limit: Option<Duration>,
+        timer: &mut Timer,
         request: impl Future<Output = T>,
     ) -> Result<T, DbError> {
         let Some(limit) = limit else {
@@ -64,10 +66,10 @@ impl Script {
         };
         let timeouts = self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS);
         let limit = limit.saturating_mul(1 << timeouts);
-        let result = tokio::time::timeout(limit, request).await;
-        let timeouts = if result.is_ok() { 0 } else { timeouts + 1 };
+        let result = timer.timeout(limit, request).await;
+        let timeouts = if result.is_some() { 0 } else { timeouts + 1 };
         self.timeouts.store(timeouts, Ordering::Relaxed);
-        result.map_err(|_| {
+        result.ok_or_else(|| {
             DbError::connection_lost(format!("the server has not answered within {limit:?}"))
         })
     }
@@ -134,7 +136,8 @@ mod tests {
         let script = Script::new("SELECT 1", Dialect::Postgres);
         let limit = Some(Duration::from_micros(1));
         let expect_timeout = |micros: u32| {
-            let request = script.within(limit, std::future::pending::<()>());
+            let mut timer = Timer::default();
+            let request = script.within(limit, &mut timer, std::future::pending::<()>());
             let message = format!("the server has not answered within {micros}µs");
             assert_eq!(
                 runtime.block_on(request),
@@ -144,7 +147,10 @@ mod tests {
         [1, 2, 4, 8, 16, 32, 64, 64]
             .into_iter()
             .for_each(expect_timeout);
-        assert_eq!(runtime.block_on(script.within(limit, async { 7 })), Ok(7));
+        assert_eq!(
+            runtime.block_on(script.within(limit, &mut Timer::default(), async { 7 })),
+            Ok(7)
+        );
         expect_timeout(1);
     }
 

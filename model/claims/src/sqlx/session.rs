@@ -15,14 +15,19 @@ use sqlx::pool::PoolConnection;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::driver::{self, Driver, convert_error};
 use super::script::{Script, ScriptCache};
 use super::state::SessionState;
+use super::timer::Timer;
 use super::{SqlxHost, lend};
 use crate::REPLY_LIMIT;
 use crate::claim::SET_MARK;
+
+/// For how long a connection may go from one use to the next without the checks of its pool.
+const MAX_UNCHECKED: Duration = Duration::from_secs(1);
 
 /// A connection that the sqlx pool has opened.
 pub(super) enum Connection<DB: Driver> {
@@ -43,6 +48,9 @@ impl<DB: Driver> std::fmt::Debug for Connection<DB> {
 struct Checkout<DB: Driver> {
     connection: Option<Connection<DB>>,
     state: SessionState,
+    timer: Timer,
+    /// When the connection was taken from the pool.
+    since: Instant,
 }
 
 impl<DB: Driver> Checkout<DB> {
@@ -174,6 +182,8 @@ impl<DB: Driver> SqlxSession<DB> {
         let owner = Owner::Session(Checkout {
             connection: Some(connection),
             state: SessionState::new(host.dialect, TransactionStatus::Idle, names_statements),
+            timer: Timer::default(),
+            since: Instant::now(),
         });
         SqlxSession {
             dialect: host.dialect,
@@ -199,6 +209,14 @@ impl<DB: Driver> SqlxSession<DB> {
             Owner::Session(checkout) => Ok(checkout.parts().0),
             _ => Err(closed()),
         }
+    }
+
+    /// Returns whether the connection can be used again without returning to the pool first.
+    pub(super) fn is_reusable(&self) -> bool {
+        matches!(&self.owner, Owner::Session(checkout)
+            if checkout.state.is_clean()
+                && !checkout.state.may_hold_locks
+                && checkout.since.elapsed() < MAX_UNCHECKED)
     }
 
     /// Records that the session holds no advisory lock, so `release` need not unlock any.
@@ -236,7 +254,11 @@ impl<DB: Driver> SqlxSession<DB> {
             if let Some(unlock) = unlock {
                 let (connection, state) = checkout.parts();
                 let unlocked = driver::execute::<DB>(connection, state, &unlock, &[]);
-                if !matches!(unlock.within(Some(REPLY_LIMIT), unlocked).await, Ok(Ok(_))) {
+                let mut timer = Timer::default();
+                if !matches!(
+                    unlock.within(Some(REPLY_LIMIT), &mut timer, unlocked).await,
+                    Ok(Ok(_))
+                ) {
                     return;
                 }
             }
@@ -264,6 +286,10 @@ impl<DB: Driver> SqlxSession<DB> {
         let limit = self.limit.take();
         let future = async move {
             let script = &*script;
+            let mut timer = match &mut previous {
+                Owner::Session(checkout) => std::mem::take(&mut checkout.timer),
+                Owner::Task(_) | Owner::Nobody => Timer::default(),
+            };
             let exchange = async move {
                 let Some(mut checkout) = previous.take_when_idle().await else {
                     return (None, Err(closed()));
@@ -275,8 +301,12 @@ impl<DB: Driver> SqlxSession<DB> {
                     result,
                 )
             };
-            let completion = script.within(limit, exchange).await;
-            completion.unwrap_or_else(|timeout| (None, Err(timeout)))
+            let completion = script.within(limit, &mut timer, exchange).await;
+            let (mut checkout, result) = completion.unwrap_or_else(|timeout| (None, Err(timeout)));
+            if let Some(checkout) = &mut checkout {
+                checkout.timer = timer;
+            }
+            (checkout, result)
         };
         let request = Request {
             owner: &mut self.owner,

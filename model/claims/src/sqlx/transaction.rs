@@ -12,6 +12,7 @@ use super::SqlxHost;
 use super::driver::{self, Driver};
 use super::script::Script;
 use super::state::SessionState;
+use super::timer::Timer;
 use crate::claim::{ClaimError, LeaseDelivery, Settlement};
 use crate::watch::Watch;
 
@@ -69,6 +70,7 @@ struct Borrowed<'t, DB: Driver> {
     state: SessionState,
     /// How long the next request may wait for its reply.
     limit: Option<Duration>,
+    timer: Timer,
 }
 
 impl<DB: Driver> std::fmt::Debug for Borrowed<'_, DB> {
@@ -84,6 +86,7 @@ impl<'t, DB: Driver> Borrowed<'t, DB> {
             connection: tx,
             state: SessionState::new(dialect, TransactionStatus::InTransaction, names_statements),
             limit: None,
+            timer: Timer::default(),
         }
     }
 
@@ -102,14 +105,18 @@ impl<DB: Driver> Session for Borrowed<'_, DB> {
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         let script = Script::new(sql, self.dialect());
         let request = driver::execute::<DB>(self.connection, &mut self.state, &script, args);
-        let result = script.within(self.limit.take(), request).await;
+        let result = script
+            .within(self.limit.take(), &mut self.timer, request)
+            .await;
         self.in_time(result)
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let script = Script::new(sql, self.dialect());
         let request = driver::run::<DB>(self.connection, &mut self.state, &script, None);
-        let result = script.within(self.limit.take(), request).await;
+        let result = script
+            .within(self.limit.take(), &mut self.timer, request)
+            .await;
         self.in_time(result)
     }
 

@@ -26,6 +26,7 @@ use crate::claim::shutdown::Shutdown;
 use crate::claim::sql::{Params, Statement};
 use crate::claim::statements::{MAX_BATCH_ROWS, SqlBuilder, ack_batch};
 use crate::claim::table::{ClaimStrategy, DeclarationError};
+use crate::claim::token::Token;
 use crate::claim::trace::{self, claim_span, settle_span, traced};
 use crate::claim::version::check_server;
 use crate::claim::worker::{JobQueue, Progress, RoundStats, WorkerOptions, separate_rounds};
@@ -330,8 +331,8 @@ impl<'a, H: Host> Worker<'a, H> {
         if jobs == 0 {
             return Ok(());
         }
-        let ack = ack_batch(shared.dialect, &shared.table, shared.sql_options, jobs)?;
         let params = self.params();
+        let ack = ack_batch(shared.dialect, &shared.table, shared.sql_options, &params)?;
         let span = debug_span!("ack_batch", jobs);
         let result = traced(span, self.exec("ack-batch", &ack, &params)).await?;
         self.record_acknowledged(result.affected)
@@ -429,7 +430,11 @@ impl<'a, H: Host> Worker<'a, H> {
     fn builder(&self) -> Result<SqlBuilder<'a>, DeclarationError> {
         let shared = self.shared;
         let builder = SqlBuilder::new(shared.dialect, &shared.table, shared.sql_options)?;
-        Ok(builder.with_finished(self.finished.len()))
+        Ok(builder.with_finished(&self.finished_tokens()))
+    }
+
+    fn finished_tokens(&self) -> Vec<Token> {
+        self.finished.iter().map(|held| held.job.token(0)).collect()
     }
 
     /// Returns statement parameters whose batch consists of the finished jobs.
@@ -440,7 +445,7 @@ impl<'a, H: Host> Worker<'a, H> {
                 .iter()
                 .map(|held| held.job.id().clone())
                 .collect(),
-            batch_tokens: self.finished.iter().map(|held| held.job.token(0)).collect(),
+            batch_tokens: self.finished_tokens(),
             ..self.shared.params()
         }
     }

@@ -150,16 +150,11 @@ async fn send<H: Host>(
     held: &[Settling<'_>],
     tokens: Vec<Token>,
 ) -> Result<BatchOutcome, ClaimError> {
-    let statement = ack_batch(
-        shared.dialect,
-        &shared.table,
-        shared.sql_options,
-        held.len(),
-    )?;
     let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
     let mut params = shared.params(shared.pool.host().now_micros());
     params.batch_ids = held.iter().map(|job| job.id.clone()).collect();
     params.batch_tokens = tokens;
+    let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, &params)?;
     if matches!(shared.dialect, Dialect::MySql | Dialect::MariaDb) {
         return send_counting(shared, session, &statement, &params).await;
     }

@@ -257,7 +257,7 @@ impl<H: Host> Lease<H> {
         let shared = &self.shared;
         let statement = SqlBuilder::new(shared.dialect, &shared.table, shared.sql_options)?
             .resuming(params.after.is_some())
-            .with_finished(params.batch_ids.len())
+            .with_finished(&params.batch_tokens)
             .ack_and_lease(params.limit)?;
         let result = session.exec("ack-claim", &statement, &params).await;
         let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error));
@@ -281,7 +281,7 @@ impl<H: Host> Lease<H> {
     ) -> Result<Option<Exchange>, ClaimError> {
         let shared = &self.shared;
         let rows = params.batch_ids.len();
-        let ack = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
+        let ack = ack_batch(shared.dialect, &shared.table, shared.sql_options, &params)?;
         begin(&mut session, Some(Isolation::ReadCommitted)).await?;
         let result = session.exec(STEP, &ack, &params).await;
         if result.map_err(ClaimError::Database)?.affected != rows as u64 {

@@ -163,10 +163,10 @@ impl<H: Host> RowLockBatch<H> {
     async fn ack_together(&mut self, indexes: &[usize]) -> Result<bool, ClaimError> {
         let shared = &self.shared;
         let rows = indexes.len();
-        let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
         let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
         let mut params = shared.params();
         params.batch_ids = indexes.iter().map(|i| self.jobs[*i].id().clone()).collect();
+        let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, &params)?;
         let error = match open.exec("ack-batch", &statement, &params).await {
             Ok(result) if result.affected == rows as u64 => {
                 self.open = Some(open);

@@ -7,7 +7,7 @@ use rowlock_model::Dialect;
 use super::SqlOptions;
 use super::builder::SqlBuilder;
 use crate::claim::Mutation;
-use crate::claim::sql::{Arg, SqlWriter, Statement, TokenPart};
+use crate::claim::sql::{Arg, Params, SqlWriter, Statement, TokenPart};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table};
 
 /// The maximum number of rows per statement. It bounds the number of parameters, and the number of
@@ -22,15 +22,16 @@ pub(in crate::claim) const MAX_JOINED_ROWS: usize = 20;
 /// keeps the name from hiding the user's table.
 pub(super) const DONE: &str = "rowlock_done";
 
-/// Builds the statement that acknowledges `rows` rows. It affects only the rows whose token
+/// Builds the statement that acknowledges the batch in `params`. It affects only the rows whose token
 /// matches. With the lease strategy, it returns their ids on PostgreSQL and SQLite.
 pub(in crate::claim) fn ack_batch(
     dialect: Dialect,
     table: &Table,
     options: SqlOptions,
-    rows: usize,
+    params: &Params,
 ) -> Result<Statement, DeclarationError> {
-    let builder = SqlBuilder::new(dialect, table, options)?;
+    let builder = SqlBuilder::new(dialect, table, options)?.with_tokens(&params.batch_tokens);
+    let rows = params.batch_ids.len();
     let mut w = builder.writer();
     if options.strategy == ClaimStrategy::Lease {
         builder.ack_leases(&mut w, rows);
@@ -198,6 +199,11 @@ impl SqlBuilder<'_> {
                 w.arg(Arg::BatchHeld(row, part));
             });
             w.raw(")");
+            return;
+        }
+        if self.shares_token {
+            self.token_matches(w.raw(" AND CASE WHEN "), |part| Arg::BatchHeld(0, part));
+            w.raw(" THEN TRUE END");
             return;
         }
         w.raw(" AND CASE");

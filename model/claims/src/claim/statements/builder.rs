@@ -9,7 +9,7 @@ use super::{SqlOptions, fence_column};
 use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement, TokenPart};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table, TimestampType};
-use crate::claim::token::{Clock, TokenRule};
+use crate::claim::token::{Clock, Token, TokenRule};
 
 /// Generates the SQL statements for one table.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ pub(in crate::claim) struct SqlBuilder<'t> {
     /// The number of finished jobs that are acknowledged together with a claim. Their ids are the
     /// first ones of the batch.
     pub(super) finished: usize,
+    /// Whether all rows of a batch have the same token, so that one comparison serves them all.
+    pub(super) shares_token: bool,
 }
 
 impl<'t> SqlBuilder<'t> {
@@ -58,6 +60,7 @@ impl<'t> SqlBuilder<'t> {
             id_comparison: None,
             part: Part::All,
             finished: 0,
+            shares_token: false,
         })
     }
 
@@ -87,9 +90,20 @@ impl<'t> SqlBuilder<'t> {
         column.filter(|_| self.is_lease() && self.options.clock == Clock::Database)
     }
 
-    /// Sets the number of finished jobs that still await their acknowledgment.
-    pub(in crate::claim) fn with_finished(self, finished: usize) -> Self {
-        SqlBuilder { finished, ..self }
+    /// Sets the tokens of the finished jobs that still await their acknowledgment.
+    pub(in crate::claim) fn with_finished(self, tokens: &[Token]) -> Self {
+        SqlBuilder {
+            finished: tokens.len(),
+            ..self.with_tokens(tokens)
+        }
+    }
+
+    /// Sets the tokens of a batch. Those of one claim are usually equal.
+    pub(super) fn with_tokens(self, tokens: &[Token]) -> Self {
+        SqlBuilder {
+            shares_token: tokens.iter().all(|token| *token == tokens[0]),
+            ..self
+        }
     }
 
     /// Returns whether the worker signs its expiries; see `Expiries::Signed`.

@@ -661,3 +661,19 @@ fn row_locks_reject_an_advisory_key_that_rows_can_share() {
         [false, false, true]
     );
 }
+
+#[test]
+fn a_batch_compares_equal_tokens_only_once() {
+    let table = small_table().locked_until("until");
+    let params = Params {
+        batch_ids: vec![1.into(), 2.into()],
+        batch_tokens: vec![Token::written(SECOND, Some(2)); 2],
+        ..Params::default()
+    };
+    let statement = statements::ack_batch(Dialect::MySql, &table, fenced(), &params).unwrap();
+    assert_eq!(
+        text(&statement),
+        "DELETE FROM `job` WHERE `id` IN (?, ?) \
+         AND CASE WHEN `attempt` = ? AND `until` BETWEEN ? AND ? THEN TRUE END ORDER BY `id`"
+    );
+}
