@@ -90,7 +90,12 @@ pub async fn check_server<H: Host>(
     strategy: ClaimStrategy,
 ) -> Result<Version, ClaimError> {
     let mut session = pool.acquire().await.map_err(ClaimError::Connect)?;
-    let found = server_version(&mut session.own(), dialect).await?;
+    let sql = match dialect {
+        Dialect::Postgres => "SHOW server_version",
+        Dialect::MySql | Dialect::MariaDb => "SELECT VERSION() AS version",
+        Dialect::Sqlite => "SELECT sqlite_version() AS version",
+    };
+    let found = server_version(&mut session.own(), sql).await?;
     session.put_back();
     let floor = Version::minimum(dialect, strategy);
     if found >= floor {
@@ -105,16 +110,11 @@ pub async fn check_server<H: Host>(
     }
 }
 
-/// Queries the server's version on `session`.
+/// Returns the version that the query `sql` reports on `session`.
 pub(super) async fn server_version(
     session: &mut impl Session,
-    dialect: Dialect,
+    sql: &str,
 ) -> Result<Version, ClaimError> {
-    let sql = match dialect {
-        Dialect::Postgres => "SHOW server_version",
-        Dialect::MySql | Dialect::MariaDb => "SELECT VERSION() AS version",
-        Dialect::Sqlite => "SELECT sqlite_version() AS version",
-    };
     session.limit_next_request(REPLY_LIMIT);
     let result = session.execute(sql, &[]).await;
     let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;

@@ -52,7 +52,9 @@ impl<H: Host> Shared<H> {
     async fn learn_version(&self, session: &mut impl Session) -> Result<(), ClaimError> {
         if self.dialect == Dialect::MariaDb && self.version.with(|version| version.is_none()) {
             self.pool.host().name_step("version");
-            let found = server_version(session, self.dialect).await?;
+            // The release series suffices, and is the same on the simulator and in a replay.
+            let series = "SELECT SUBSTRING_INDEX(VERSION(), '.', 2) AS version";
+            let found = server_version(session, series).await?;
             self.version.with(|version| *version = Some(found));
         }
         Ok(())
