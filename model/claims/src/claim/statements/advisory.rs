@@ -105,16 +105,15 @@ impl SqlBuilder<'_> {
         w.raw(", 256)))");
     }
 
-    /// Writes a query for the id and lock name of claimable rows, without its `ORDER BY`. Returns
-    /// the prefix for the next predicate.
-    fn inner_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart]) -> &'static str {
+    /// Writes a query for the id and lock name of claimable rows, without its `ORDER BY`.
+    fn inner_candidates(&self, w: &mut SqlWriter, parts: &[KeyPart]) {
         let table = self.table;
         w.raw("SELECT ").ident(&table.id).raw(" AS row_id, ");
         self.lock_name(w, parts);
         w.raw(" AS row_key FROM ");
         self.table_name(w);
         let keyword = self.head(w, " WHERE ");
-        self.next_claimable(w, keyword)
+        self.next_claimable(w, keyword);
     }
 
     /// Builds the query for the ids and lock keys of the rows that a claim may try to lock. With
@@ -133,10 +132,10 @@ impl SqlBuilder<'_> {
         if probe && self.dialect == Dialect::Postgres {
             return self.candidates_locked_by(w, parts, "pg_try_advisory_xact_lock_shared");
         }
-        let keyword = self.inner_candidates(w, parts);
+        self.inner_candidates(w, parts);
         if probe && self.is_innodb() {
-            self.lock_name(w.raw(keyword).raw("IS_USED_LOCK("), parts);
-            w.raw(") IS NULL");
+            // Unlike `WHERE`, this can use the name of the column, so the long expression stands once.
+            w.raw(" HAVING IS_USED_LOCK(row_key) IS NULL");
         }
         self.order_by(w, "");
         w.limit();

@@ -507,7 +507,7 @@ fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
         only(&statements.candidates),
         format!(
             "SELECT `id` AS row_id, {name} AS row_key FROM `job` \
-             WHERE IS_USED_LOCK({name}) IS NULL ORDER BY `id` LIMIT ?"
+             HAVING IS_USED_LOCK(row_key) IS NULL ORDER BY `id` LIMIT ?"
         )
     );
     assert_eq!(
