@@ -31,11 +31,12 @@ use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
 use super::pool::{Pool, Pooled};
 use super::queue_key;
-use super::settle::{Job, begin, commit, sort_in_claim_order};
+use super::settle::{Job, begin, commit, roll_back, sort_in_claim_order};
 use super::slot::Slots;
-use super::sql::{IdListStatement, Params};
+use super::sql::{IdListStatement, Params, Statement};
 use super::statements::{
     FifoGuard, LeaseClaim, LeaseStatements, SqlBuilder, SqlOptions, fence_column,
+    has_refused_rounding,
 };
 use super::table::{ClaimStrategy, Table};
 use super::token::{Clock, Expiries, LeaseDuration, Token, TokenRule};
@@ -92,6 +93,8 @@ pub(super) struct Shared<H: Host> {
     sql_options: SqlOptions,
     fence: Option<Arc<str>>,
     closed: Lock<bool>,
+    /// Whether the lease column has been found to round [signed](Expiries::Signed) expiries.
+    rounds_expiries: Lock<bool>,
     /// The version of the server, once it has been asked.
     version: Lock<Option<Version>>,
 }
@@ -126,6 +129,35 @@ impl<H: Host> Shared<H> {
             Ok((job, token))
         };
         jobs.into_iter().map(leased).collect()
+    }
+
+    /// Runs a statement that claims rows and commits on its own. Returns `None` if it has had no effect
+    /// because the lease column rounds its expiry. All further claims then use a transaction.
+    async fn claim_in_statement(
+        &self,
+        session: &mut Pooled<H>,
+        step: &str,
+        statement: &Statement,
+        params: &Params,
+    ) -> Result<Option<QueryResult>, ClaimError> {
+        match session.exec(step, statement, params).await {
+            Ok(result) => Ok(Some(result)),
+            Err(error) if has_refused_rounding(&error) => {
+                self.rounds_expiries.with(|rounds| *rounds = true);
+                Ok(None)
+            }
+            Err(error) => Err(ClaimError::from_db_error(Phase::Claim, error)),
+        }
+    }
+
+    /// Returns whether the uncommitted claim of `jobs` has lost its signature, and has been delayed for
+    /// so long that a late worker could have the same token.
+    fn is_confusable(&self, jobs: &[Leased]) -> bool {
+        jobs.first().is_some_and(|(_, token)| {
+            matches!(self.expiries, Expiries::Signed { .. })
+                && token.earliest_micros != token.expiry_micros
+                && !token.is_timely(self.options.lease, self.pool.host().now_micros())
+        })
     }
 }
 
@@ -185,6 +217,7 @@ impl<H: Host> Lease<H> {
             sql_options,
             fence,
             closed: Lock::new(false),
+            rounds_expiries: Lock::new(false),
             version: Lock::default(),
         });
         let heartbeat = (!shared.options.without_heartbeat).then(|| {
@@ -282,7 +315,9 @@ impl<H: Host> Lease<H> {
 
     fn is_single_statement(&self) -> bool {
         let statements = &self.shared.statements;
-        statements.guard.is_none() && matches!(statements.claim, LeaseClaim::Single(_))
+        statements.guard.is_none()
+            && matches!(statements.claim, LeaseClaim::Single(_))
+            && !self.shared.rounds_expiries.with(|rounds| *rounds)
     }
 
     /// Leases rows and returns them as jobs, with a single statement if possible. Otherwise the
@@ -296,9 +331,10 @@ impl<H: Host> Lease<H> {
         let shared = &self.shared;
         if let (true, LeaseClaim::Single(claim)) =
             (self.is_single_statement(), self.claim_statements(params))
+            && let Some(result) = shared
+                .claim_in_statement(session, "claim", claim, params)
+                .await?
         {
-            let result = session.exec("claim", claim, params).await;
-            let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error))?;
             return shared.leased_jobs(&result, params);
         }
         begin(session, Some(Isolation::ReadCommitted)).await?;
@@ -312,11 +348,14 @@ impl<H: Host> Lease<H> {
         params: &Params,
     ) -> Result<Vec<Leased>, ClaimError> {
         let shared = &self.shared;
-        let selected = self.select_rows(session, params).await;
+        let mut params = Params {
+            may_round: true,
+            ..params.clone()
+        };
+        let selected = self.select_rows(session, &params).await;
         let selected = selected.map_err(ClaimError::Database)?.unwrap_or_default();
         // The rows are locked, so they are older than this reading of the clock. A claim that has been
         // delayed therefore cannot write the expiry of an earlier row with the same id.
-        let mut params = params.clone();
         if shared.expiries == Expiries::Ordered
             && !selected.rows.is_empty()
             && !mutated!(shared.options.mutation, Mutation::ClockBeforeConnection)
@@ -326,6 +365,10 @@ impl<H: Host> Lease<H> {
         }
         let params = &params;
         let mut jobs = shared.leased_jobs(&selected, params)?;
+        if shared.is_confusable(&jobs) {
+            roll_back(session).await.map_err(ClaimError::Database)?;
+            return Ok(Vec::new());
+        }
         if let LeaseClaim::Stamped { stamp, .. } = self.claim_statements(params)
             && !jobs.is_empty()
         {

@@ -17,6 +17,8 @@ pub(super) enum Arg {
     Now,
     /// The new expiry time that a claim or a renewal writes into the row.
     Expiry,
+    /// Whether a claim accepts that the lease column rounds its expiry.
+    MayRound,
     /// The lease duration, as an interval.
     Lease,
     /// The lease duration, in microseconds.
@@ -83,6 +85,7 @@ pub(super) struct Params {
     pub(super) timestamp_type: TimestampType,
     pub(super) now_micros: i64,
     pub(super) expiry_micros: i64,
+    pub(super) may_round: bool,
     pub(super) lease_micros: i64,
     pub(super) retry_in_micros: i64,
     pub(super) group: Option<Value>,
@@ -147,6 +150,7 @@ impl Params {
         match arg {
             Arg::Now => self.timestamp(self.now_micros),
             Arg::Expiry => self.timestamp(self.expiry_micros),
+            Arg::MayRound => Value::Bool(self.may_round),
             Arg::Lease => interval(self.lease_micros),
             Arg::LeaseMicros => Value::Int(self.lease_micros),
             Arg::Group => self.group.clone().unwrap_or(Value::Null),

@@ -97,6 +97,13 @@ impl Token {
         }
     }
 
+    /// Returns whether more than half of the lease is left at `now_micros`. If that is so while a new
+    /// claim has its row locked, then no lease with the same expiry has expired on any worker's clock.
+    /// The row therefore cannot be the successor of one that was taken over from such a lease.
+    pub(super) fn is_timely(self, lease: LeaseDuration, now_micros: i64) -> bool {
+        self.earliest_micros.saturating_sub(now_micros) > lease.0 / 2
+    }
+
     /// Returns the token with which an outcome may be sent again if it is unknown whether it was
     /// stored, or `None` if there is none.
     ///
@@ -129,6 +136,9 @@ pub(super) enum Expiries {
     /// Time then does not order the claims, so each expiry has a fraction of its own instead. That
     /// comes from the clock and from the process's signature, and renewals keep it. The token is the
     /// exact value that the column has stored, or two such values during a renewal.
+    ///
+    /// A column with fewer than six digits loses the signature. The single statement then fails, and the
+    /// worker claims in a transaction, which it commits only if the claim [is timely](Token::is_timely).
     Signed { signature_micros: i64 },
 }
 

@@ -182,6 +182,7 @@ impl<H: Host> Lease<H> {
         let shares_commit = (1..=MAX_BATCH_ROWS).contains(&finished.len())
             && shared.dialect != Dialect::Sqlite
             && shared.sql_options.fifo.is_none()
+            && !shared.rounds_expiries.with(|rounds| *rounds)
             && !shared.closed.with(|closed| *closed);
         let claimed = if shares_commit {
             let both = self.ack_and_claim(&mut finished, limit, after.clone(), stats);
@@ -205,7 +206,8 @@ impl<H: Host> Lease<H> {
     }
 
     /// Acknowledges and claims with one commit. Some jobs in `finished` may stay unsettled. Returns
-    /// `None` if nothing was committed because one of those jobs has lost its lease.
+    /// `None` if nothing was committed, because one of those jobs has lost its lease or the claim
+    /// needs a transaction of its own.
     async fn ack_and_claim(
         &self,
         finished: &mut [LeaseDelivery<H>],
@@ -230,7 +232,7 @@ impl<H: Host> Lease<H> {
             ..shared.params(self.host().now_micros())
         };
         let exchange = match shared.dialect {
-            Dialect::Postgres => Some(self.exchange_in_statement(session, params).await?),
+            Dialect::Postgres => self.exchange_in_statement(session, params).await?,
             _ => self.exchange_in_transaction(session, params).await?,
         };
         let Some(exchange) = exchange else {
@@ -253,23 +255,26 @@ impl<H: Host> Lease<H> {
         &self,
         mut session: Pooled<H>,
         params: Params,
-    ) -> Result<Exchange, ClaimError> {
+    ) -> Result<Option<Exchange>, ClaimError> {
         let shared = &self.shared;
         let statement = SqlBuilder::new(shared.dialect, &shared.table, shared.sql_options)?
             .resuming(params.after.is_some())
             .with_finished(&params.batch_tokens)
             .ack_and_lease(params.limit)?;
-        let result = session.exec("ack-claim", &statement, &params).await;
-        let result = result.map_err(|error| ClaimError::from_db_error(Phase::Claim, error));
+        let result = shared
+            .claim_in_statement(&mut session, "ack-claim", &statement, &params)
+            .await;
         session.put_back();
-        let mut result = result?;
+        let Some(mut result) = result? else {
+            return Ok(None);
+        };
         let acknowledged = split_acknowledged(&mut result);
         let claimed = shared.leased_jobs(&result, &params)?;
-        Ok(Exchange {
+        Ok(Some(Exchange {
             acknowledged,
             claimed,
             params,
-        })
+        }))
     }
 
     /// Rolls back and returns `None` unless every finished job still has its lease, because MySQL

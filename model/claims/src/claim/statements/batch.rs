@@ -156,8 +156,8 @@ impl SqlBuilder<'_> {
     /// Writes the main query of a statement that acknowledges and claims. It returns the rows of
     /// the CTE `claimed` and the ids of [`DONE`]. An additional last column is true for the latter.
     pub(super) fn select_claimed_and_done(&self, w: &mut SqlWriter) {
-        w.raw(" SELECT *, FALSE FROM claimed UNION ALL SELECT ");
-        w.ident(&self.table.id);
+        self.refuse_rounding(w.raw(" SELECT *, FALSE FROM claimed"));
+        w.raw(" UNION ALL SELECT ").ident(&self.table.id);
         w.raw(&", NULL".repeat(self.columns().len() - 1));
         w.raw(", TRUE FROM ").raw(DONE);
         self.order_by(w, "");

@@ -114,13 +114,17 @@ impl<'t> SqlBuilder<'t> {
             && !self.is_innodb()
     }
 
+    /// Returns the lease column if it may round a signed expiry, as a timestamp of PostgreSQL may.
+    pub(super) fn roundable_expiry(&self) -> Option<&'t Arc<str>> {
+        let is_timestamp = self.timestamp_type != TimestampType::Microseconds;
+        let column = self.table.locked_until.as_ref();
+        column.filter(|_| self.signs_expiries() && is_timestamp)
+    }
+
     /// Returns the lease column if a claim returns its new value, because the worker does not know it.
-    /// A timestamp column of PostgreSQL may round a signed expiry.
     pub(super) fn returned_expiry(&self) -> Option<&'t Arc<str>> {
-        if self.signs_expiries() && self.timestamp_type != TimestampType::Microseconds {
-            return self.table.locked_until.as_ref();
-        }
-        self.server_expiry().filter(|_| !self.is_innodb())
+        let by_server = self.server_expiry().filter(|_| !self.is_innodb());
+        self.roundable_expiry().or(by_server)
     }
 
     pub(super) fn lease_column(&self) -> Result<&'t Arc<str>, DeclarationError> {

@@ -2,17 +2,35 @@
 
 use std::sync::Arc;
 
-use rowlock_model::Dialect;
+use rowlock_model::{DbError, Dialect};
 
 use super::LeaseClaim;
 use super::batch::DONE;
 use super::builder::SqlBuilder;
 use super::order::OrderedQuery;
 use crate::claim::Mutation;
-use crate::claim::sql::{IdListStatement, SqlWriter, Statement};
+use crate::claim::sql::{Arg, IdListStatement, SqlWriter, Statement};
 use crate::claim::table::DeclarationError;
 
+/// Returns whether `error` is the one that [`SqlBuilder::refuse_rounding`] raises.
+pub(in crate::claim) fn has_refused_rounding(error: &DbError) -> bool {
+    // This is `invalid_text_representation`.
+    &*error.code == "22P02"
+}
+
 impl SqlBuilder<'_> {
+    /// Writes a `WHERE` clause for the CTE `claimed` that makes the statement fail, and so undoes it, if
+    /// the lease column has rounded a signed expiry without [`Arg::MayRound`]. Plain SQL cannot raise an
+    /// error, so this casts a text to a number. The text appears in the server's log.
+    pub(super) fn refuse_rounding(&self, w: &mut SqlWriter) {
+        if let Some(expiry) = self.roundable_expiry() {
+            w.raw(" WHERE CAST(CASE WHEN ").column("claimed", expiry);
+            w.raw(" = ").arg(Arg::Expiry).raw(" OR ").arg(Arg::MayRound);
+            w.raw(" THEN '1' ELSE 'the lease column rounds, so Rowlock claims in transactions'");
+            w.raw(" END AS int) = 1");
+        }
+    }
+
     /// Writes a `SELECT` of the first claimable rows by priority, due time and id, optionally
     /// locking them. In a FIFO queue it can select only the first unfinished row.
     fn select_claimable(&self, w: &mut SqlWriter, columns: &[&Arc<str>], lock: bool) {
@@ -100,6 +118,7 @@ impl SqlBuilder<'_> {
         });
         w.raw(" FROM candidate JOIN claimed ON ");
         w.column("claimed", id).raw(" = ").column("candidate", id);
+        self.refuse_rounding(&mut w);
         self.order_by(&mut w, "candidate");
         w.finish()
     }

@@ -25,6 +25,7 @@ use super::token::{Clock, TokenRule};
 
 pub(super) use batch::{MAX_BATCH_ROWS, MAX_JOINED_ROWS, ack_batch};
 pub(super) use builder::SqlBuilder;
+pub(super) use claim::has_refused_rounding;
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;
 pub(super) use order::OrderedQuery;

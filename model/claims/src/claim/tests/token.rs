@@ -41,6 +41,14 @@ fn lease_duration_is_a_positive_number_of_seconds() {
     );
 }
 
+#[test]
+fn a_claim_is_timely_while_more_than_half_of_its_lease_is_left() {
+    let token = Token::written(NOON + 30 * SECOND, Some(2));
+    let is_timely = |micros| token.is_timely(LeaseDuration::default(), NOON + micros);
+    assert!(is_timely(0) && is_timely(15 * SECOND - 1));
+    assert!(!is_timely(15 * SECOND) && !is_timely(31 * SECOND));
+}
+
 /// A timestamp column that keeps multiples of `unit_micros`. PostgreSQL and MySQL round the other
 /// digits, and MariaDB truncates them.
 #[derive(Clone, Copy, Debug)]
