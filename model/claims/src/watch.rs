@@ -5,6 +5,8 @@
 //! settings. After the latter, each further statement would commit on its own. So after any
 //! statement that has not been seen to succeed, a [`Watch`] asks the server before it sends another.
 
+use std::time::Duration;
+
 use rowlock_codec::command::leading_tokens;
 use rowlock_model::sql_text::statements_verbatim;
 use rowlock_model::{BatchResult, DbError, Dialect, ErrorClass, QueryResult, Session, Value};
@@ -51,14 +53,16 @@ impl Watch {
         self.cause_of_loss().cloned().map_or(Ok(()), Err)
     }
 
-    /// Executes a statement, unless it would end the transaction or run outside of it.
+    /// Executes a statement, unless it would end the transaction or run outside of it. `limit` is for
+    /// the reply to that statement, and not for a question that precedes it.
     pub(crate) async fn execute(
         &mut self,
         session: &mut impl Session,
         sql: &str,
         args: &[Value],
+        limit: Option<Duration>,
     ) -> Result<QueryResult, DbError> {
-        self.admit(session, sql).await?;
+        self.admit(session, sql, limit).await?;
         let result = session.execute(sql, args).await;
         *self = Watch::after(session.dialect(), sql, result.as_ref().err());
         result
@@ -69,17 +73,26 @@ impl Watch {
         &mut self,
         session: &mut impl Session,
         sql: &str,
+        limit: Option<Duration>,
     ) -> Result<BatchResult, DbError> {
-        self.admit(session, sql).await?;
+        self.admit(session, sql, limit).await?;
         let result = session.batch_execute(sql).await;
         let error = batch_error(&result);
         *self = Watch::after(session.dialect(), sql, error);
         result
     }
 
-    async fn admit(&mut self, session: &mut impl Session, sql: &str) -> Result<(), DbError> {
+    async fn admit(
+        &mut self,
+        session: &mut impl Session,
+        sql: &str,
+        limit: Option<Duration>,
+    ) -> Result<(), DbError> {
         reject_transaction_control(sql, session.dialect())?;
         self.confirm(session).await?;
+        if let Some(limit) = limit {
+            session.limit_next_request(limit);
+        }
         // The statement runs even if its future is dropped, and nobody then sees its error.
         *self = Watch::InDoubt(None);
         Ok(())
@@ -169,9 +182,11 @@ mod tests {
         let result = host.run(async {
             let mut session = host.connect().await.unwrap();
             let mut watch = Watch::Open;
-            let _ = watch.batch_execute(&mut session, first).await;
+            let _ = watch.batch_execute(&mut session, first, None).await;
             host.take_log();
-            watch.execute(&mut session, "DELETE second", &[]).await
+            watch
+                .execute(&mut session, "DELETE second", &[], None)
+                .await
         });
         let log = host.take_log();
         let verbs = Vec::from_iter(log.iter().filter_map(|call| call.split(' ').nth(1)));
@@ -228,7 +243,7 @@ mod tests {
             let mut session = host.connect().await.unwrap();
             for sql in ["COMMIT", "TRUNCATE job"] {
                 Watch::Open
-                    .execute(&mut session, sql, &[])
+                    .execute(&mut session, sql, &[], None)
                     .await
                     .unwrap_err();
             }
@@ -243,7 +258,7 @@ mod tests {
         let mut context = Context::from_waker(Waker::noop());
         let mut watch = Watch::Open;
         assert!(
-            pin!(watch.execute(&mut session, "UPDATE first", &[]))
+            pin!(watch.execute(&mut session, "UPDATE first", &[], None))
                 .poll(&mut context)
                 .is_pending()
         );

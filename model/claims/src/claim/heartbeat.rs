@@ -15,7 +15,7 @@ use super::lease::{Shared, stored_expiry};
 use super::pool::Pooled;
 use super::settle::{begin, commit, roll_back};
 use super::slot::SlotKey;
-use super::sql::Params;
+use super::sql::{Params, Statement};
 use super::token::Token;
 use super::trace::{self, Redacted};
 use crate::REPLY_LIMIT;
@@ -133,8 +133,8 @@ async fn renew<H: Host>(
     held: Token,
 ) -> Result<Renewal, ClaimError> {
     let statements = &shared.statements.renewal;
-    let renewed = if statements.try_lock.is_some() {
-        renew_in_transaction(shared, session, params).await?
+    let renewed = if let Some(try_lock) = &statements.try_lock {
+        renew_in_transaction(shared, session, try_lock, params).await?
     } else {
         let result = session.exec("extend", &statements.extend, params).await;
         Some(result.map_err(ClaimError::Database)?).filter(|result| result.affected > 0)
@@ -160,18 +160,14 @@ async fn renew<H: Host>(
 async fn renew_in_transaction<H: Host>(
     shared: &Shared<H>,
     session: &mut Pooled<H>,
+    try_lock: &Statement,
     params: &Params,
 ) -> Result<Option<QueryResult>, ClaimError> {
     let statements = &shared.statements.renewal;
     begin(session, Some(Isolation::ReadCommitted)).await?;
     let written = async {
-        if let Some(try_lock) = &statements.try_lock
-            && session
-                .exec("lock-lease", try_lock, params)
-                .await?
-                .rows
-                .is_empty()
-        {
+        let locked = session.exec("lock-lease", try_lock, params).await?;
+        if locked.rows.is_empty() {
             return Ok(None);
         }
         let mut result = session.exec("extend", &statements.extend, params).await?;

@@ -10,7 +10,6 @@ use super::error::ClaimError;
 use super::pool::{Pool, Pooled};
 use super::settle::{Settlement, send_settlement};
 use super::sql::{Params, Statement};
-use crate::retry::Begin;
 use crate::watch::{Watch, rolled_back};
 
 /// The statement that marks the transaction before a driver's own connection is lent to a handler.
@@ -40,6 +39,8 @@ pub struct JobTransaction<H: Host> {
     was_lent: bool,
     /// Whether the handler has set a savepoint through [`Session`].
     has_savepoint: bool,
+    /// How long the handler's next statement may wait for its reply.
+    limit: Option<Duration>,
     mutation: Option<Mutation>,
 }
 
@@ -70,6 +71,7 @@ impl<H: Host> JobTransaction<H> {
             is_marked: false,
             was_lent: false,
             has_savepoint: false,
+            limit: None,
             mutation,
         }
     }
@@ -124,9 +126,7 @@ impl<H: Host> JobTransaction<H> {
             Some(connection) => connection,
             none => none.insert(self.pool.acquire_for_handler().await?),
         };
-        connection.host().name_step("begin");
-        let begin = Begin::new(self.dialect, isolation);
-        begin.send(&mut connection.own()).await
+        connection.begin(isolation).await
     }
 
     /// Prepares for statements that this type cannot see, and returns the session. If the second
@@ -211,8 +211,7 @@ impl<H: Host> JobTransaction<H> {
     pub(super) async fn end(self) -> Option<Pooled<H>> {
         let mut connection = self.connection?;
         if self.stage == Stage::Begun {
-            connection.host().name_step("undo");
-            connection.own().execute("ROLLBACK", &[]).await.ok()?;
+            connection.control("undo", "ROLLBACK").await.ok()?;
         }
         Some(connection)
     }
@@ -224,25 +223,25 @@ impl<H: Host> Session for JobTransaction<H> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        let limit = self.limit.take();
         let unmarks = self.order_savepoints(sql).await?;
         let (connection, watch) = self.begin().await?;
-        let result = watch.execute(&mut **connection, sql, args).await?;
+        let result = watch.execute(&mut **connection, sql, args, limit).await?;
         self.is_marked &= !unmarks;
         Ok(result)
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        let limit = self.limit.take();
         let unmarks = self.order_savepoints(sql).await?;
         let (connection, watch) = self.begin().await?;
-        let batch = watch.batch_execute(&mut **connection, sql).await?;
+        let batch = watch.batch_execute(&mut **connection, sql, limit).await?;
         self.is_marked &= !unmarks || batch.replies.is_empty();
         Ok(batch)
     }
 
     fn limit_next_request(&mut self, limit: Duration) {
-        if let Some(connection) = &mut self.connection {
-            connection.limit_next_request(limit);
-        }
+        self.limit = Some(limit);
     }
 
     /// Closes the connection, which rolls back.

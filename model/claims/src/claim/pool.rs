@@ -4,12 +4,13 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{BatchResult, DbError, Dialect, Host, QueryResult, Session, Value};
+use rowlock_model::{BatchResult, DbError, Dialect, Host, Isolation, QueryResult, Session, Value};
 
 use super::error::spoils_connection;
 use super::keys::KeyTable;
 use super::sql::{Params, Statement};
 use crate::REPLY_LIMIT;
+use crate::retry::Begin;
 use crate::sync::{Lock, Permit, Semaphore};
 use crate::watch::batch_error;
 
@@ -204,6 +205,13 @@ impl<H: Host> Pooled<H> {
     pub(super) async fn control(&mut self, step: &str, sql: &str) -> Result<QueryResult, DbError> {
         self.host().name_step(step);
         self.own().execute(sql, &[]).await
+    }
+
+    /// Begins a transaction at `isolation`, or at the session's default level.
+    pub(super) async fn begin(&mut self, isolation: Option<Isolation>) -> Result<(), DbError> {
+        self.host().name_step("begin");
+        let begin = Begin::new(self.dialect(), isolation);
+        begin.send(&mut self.own()).await
     }
 
     /// Marks the connection to be closed instead of reused, even if it is put back.

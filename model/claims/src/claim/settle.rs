@@ -14,7 +14,6 @@ use super::sql::{Params, Statement};
 use super::table::Table;
 use super::token::Token;
 use crate::query::{Decode, FromRow, RowRef};
-use crate::retry::Begin;
 
 /// The outcome of a claimed job, which decides what happens to its row. To *settle* a job is to
 /// store this outcome.
@@ -268,10 +267,7 @@ pub(super) async fn begin<H: Host>(
     session: &mut Pooled<H>,
     isolation: Option<Isolation>,
 ) -> Result<(), ClaimError> {
-    session.host().name_step("begin");
-    let begin = Begin::new(session.dialect(), isolation);
-    let begun = begin.send(&mut session.own()).await;
-    begun.map_err(ClaimError::Database)
+    session.begin(isolation).await.map_err(ClaimError::Database)
 }
 
 /// Commits, treating a `ROLLBACK` command tag as a failure.

@@ -196,6 +196,8 @@ pub struct TrackedSession<'a, S> {
     /// statement.
     fatal: Option<DbError>,
     watch: Watch,
+    /// How long the body's next statement may wait for its reply.
+    limit: Option<Duration>,
     mutation: Option<Mutation>,
 }
 
@@ -206,6 +208,7 @@ impl<'a, S: Session> TrackedSession<'a, S> {
             cause: None,
             fatal: None,
             watch: Watch::Open,
+            limit: None,
             mutation,
         }
     }
@@ -233,7 +236,8 @@ impl<S: Session> Session for TrackedSession<'_, S> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let result = self.watch.execute(self.session, sql, args).await;
+        let limit = self.limit.take();
+        let result = self.watch.execute(self.session, sql, args, limit).await;
         if let Err(error) = &result {
             self.record_error(error);
         }
@@ -241,7 +245,8 @@ impl<S: Session> Session for TrackedSession<'_, S> {
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        let result = self.watch.batch_execute(self.session, sql).await;
+        let limit = self.limit.take();
+        let result = self.watch.batch_execute(self.session, sql, limit).await;
         if let Some(error) = batch_error(&result) {
             self.record_error(error);
         }
@@ -249,7 +254,7 @@ impl<S: Session> Session for TrackedSession<'_, S> {
     }
 
     fn limit_next_request(&mut self, limit: Duration) {
-        self.session.limit_next_request(limit);
+        self.limit = Some(limit);
     }
 
     /// Does nothing, because the retry loop owns the session.

@@ -33,6 +33,7 @@ const MAX_DOUBLINGS: u32 = 6;
 pub(super) struct Script {
     pub(super) sql: Arc<str>,
     pub(super) commands: Vec<Command>,
+    dialect: Dialect,
     /// How often in a row this request has got no reply in time.
     timeouts: AtomicU32,
 }
@@ -46,6 +47,7 @@ impl Script {
         Script {
             sql: sql.into(),
             commands: commands.collect(),
+            dialect,
             timeouts: AtomicU32::new(0),
         }
     }
@@ -61,7 +63,8 @@ impl Script {
         timer: &mut Timer,
         request: impl Future<Output = T>,
     ) -> Result<T, DbError> {
-        let Some(limit) = limit else {
+        // SQLite cannot vanish, and has its own limit on waits for a lock.
+        let Some(limit) = limit.filter(|_| self.dialect != Dialect::Sqlite) else {
             return Ok(request.await);
         };
         let timeouts = self.timeouts.load(Ordering::Relaxed).min(MAX_DOUBLINGS);

@@ -343,8 +343,7 @@ impl<DB: Driver> Session for SqlxSession<DB> {
     }
 
     fn limit_next_request(&mut self, limit: Duration) {
-        // SQLite cannot vanish, and has its own limit on waits for a lock.
-        self.limit = (self.dialect != Dialect::Sqlite).then_some(limit);
+        self.limit = Some(limit);
     }
 
     async fn close(mut self) -> Result<(), DbError> {

@@ -27,6 +27,8 @@ use crate::watch::Watch;
 pub struct TransactionSession<'t, DB: Driver> {
     session: Borrowed<'t, DB>,
     watch: Watch,
+    /// How long the caller's next statement may wait for its reply.
+    limit: Option<Duration>,
 }
 
 impl<'t, DB: Driver> TransactionSession<'t, DB> {
@@ -37,6 +39,7 @@ impl<'t, DB: Driver> TransactionSession<'t, DB> {
             session: Borrowed::new(tx, dialect),
             // The library has not seen the statements so far.
             watch: Watch::InDoubt(None),
+            limit: None,
         }
     }
 }
@@ -47,15 +50,21 @@ impl<DB: Driver> Session for TransactionSession<'_, DB> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        self.watch.execute(&mut self.session, sql, args).await
+        let limit = self.limit.take();
+        self.watch
+            .execute(&mut self.session, sql, args, limit)
+            .await
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        self.watch.batch_execute(&mut self.session, sql).await
+        let limit = self.limit.take();
+        self.watch
+            .batch_execute(&mut self.session, sql, limit)
+            .await
     }
 
     fn limit_next_request(&mut self, limit: Duration) {
-        self.session.limit_next_request(limit);
+        self.limit = Some(limit);
     }
 
     /// Does nothing, because the connection is borrowed.
@@ -121,7 +130,7 @@ impl<DB: Driver> Session for Borrowed<'_, DB> {
     }
 
     fn limit_next_request(&mut self, limit: Duration) {
-        self.limit = (self.dialect() != Dialect::Sqlite).then_some(limit);
+        self.limit = Some(limit);
     }
 
     async fn close(self) -> Result<(), DbError> {

@@ -172,6 +172,31 @@ fn the_write_commits_with_the_acknowledgment() {
 }
 
 #[test]
+fn a_limit_applies_to_the_next_statement_of_the_handler_and_to_no_other() {
+    const LIMIT: Duration = Duration::from_millis(7);
+    // `BEGIN` precedes the first statement, and the question whether the transaction has survived
+    // follows its error.
+    let host = FakeHost::new(NOW, |call: &Call| {
+        let is_limited = ["UPDATE first", "UPDATE second"].contains(&call.sql.as_str());
+        assert_eq!(call.limit == Some(LIMIT), is_limited, "{call:?}");
+        match call.sql.as_str() {
+            "UPDATE first" => Err(crate::fake::mysql_error(1205, "HY000")),
+            _ => Ok(answer(&call.sql, 1)),
+        }
+    });
+    host.set_dialect(Dialect::MySql);
+    let pool = Pool::new(host.clone(), 2);
+    let mut tx = JobTransaction::deferred(&pool, Dialect::MySql, None, None, None);
+    host.run(async {
+        tx.limit_next_request(LIMIT);
+        tx.execute("UPDATE first", &[]).await.unwrap_err();
+        tx.limit_next_request(LIMIT);
+        tx.batch_execute("UPDATE second").await.unwrap();
+        tx.execute("UPDATE third", &[]).await.unwrap();
+    });
+}
+
+#[test]
 fn the_write_of_a_failed_attempt_is_undone_before_the_outcome_is_stored() {
     for (ending, max_attempts, outcome, failure) in [
         (Ending::Fails, 2, "delay", "not now"),
