@@ -65,6 +65,7 @@ fn row_lock_claim_holds_guard_until_transaction_ends() {
         ),
     ] {
         let host = server(true, |_| false);
+        host.set_dialect(dialect);
         host.run(async {
             let options = RowLockOptions {
                 fifo: fifo(),
@@ -83,6 +84,7 @@ fn row_lock_claim_holds_guard_until_transaction_ends() {
 #[test]
 fn busy_queue_yields_empty_claim() {
     let host = server(false, |_| false);
+    host.set_dialect(Dialect::MySql);
     host.run(async {
         let options = RowLockOptions {
             fifo: fifo(),
