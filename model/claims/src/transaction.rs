@@ -45,6 +45,8 @@ pub struct Transaction<'s, S: Session> {
     /// Whether the last statement failed, or was sent but its result never arrived because its
     /// future was dropped. While this is set, the transaction cannot commit.
     has_failed: bool,
+    /// How long the caller's next statement may wait for its reply.
+    limit: Option<Duration>,
 }
 
 impl<'s, S: Session> Transaction<'s, S> {
@@ -73,6 +75,7 @@ impl<'s, S: Session> Transaction<'s, S> {
             session,
             is_open: true,
             has_failed: false,
+            limit: None,
         };
         begin.send(transaction.session).await?;
         Ok(transaction)
@@ -112,9 +115,13 @@ impl<'s, S: Session> Transaction<'s, S> {
     /// The transaction is then marked as failed in advance, and the caller clears the mark when the
     /// statement succeeds. The mark therefore remains if the caller's future is dropped.
     fn admit(&mut self, sql: &str) -> Result<(), DbError> {
+        let limit = self.limit.take();
         reject_transaction_control(sql, self.dialect())?;
         if self.has_failed && !is_rollback_to_savepoint(sql, self.dialect()) {
             return Err(aborted());
+        }
+        if let Some(limit) = limit {
+            self.session.limit_next_request(limit);
         }
         self.has_failed = true;
         Ok(())
@@ -191,10 +198,7 @@ impl<S: Session> Session for Transaction<'_, S> {
     }
 
     fn limit_next_request(&mut self, limit: Duration) {
-        // A limit for a statement that is not sent would apply to a later one.
-        if !self.has_failed {
-            self.session.limit_next_request(limit);
-        }
+        self.limit = Some(limit);
     }
 
     /// Rolls back. The underlying session stays open.
@@ -227,7 +231,25 @@ pub(crate) fn queue_rollback(session: &mut impl Session) {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::Host;
+
     use super::*;
+    use crate::fake::{Call, FakeHost};
+
+    #[test]
+    fn the_limit_of_a_rejected_statement_does_not_apply_to_the_next() {
+        let host = FakeHost::new(0, |call: &Call| {
+            assert!(call.sql != "SELECT 1" || call.limit.is_none(), "{call:?}");
+            Ok(QueryResult::default())
+        });
+        host.run(async {
+            let mut session = host.connect().await.unwrap();
+            let mut tx = Transaction::begin(&mut session).await.unwrap();
+            tx.limit_next_request(Duration::from_millis(1));
+            tx.execute("COMMIT", &[]).await.unwrap_err();
+            tx.execute("SELECT 1", &[]).await.unwrap();
+        });
+    }
 
     #[test]
     fn implicit_commits_are_rejected_on_mysql_and_mariadb() {

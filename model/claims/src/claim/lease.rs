@@ -25,6 +25,7 @@ mod rounds;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Host, Isolation, QueryResult, Session, Task, Value};
+use tracing::warn;
 
 use super::Mutation;
 use super::advisory::is_true;
@@ -131,8 +132,8 @@ impl<H: Host> Shared<H> {
         jobs.into_iter().map(leased).collect()
     }
 
-    /// Runs a statement that claims rows and commits on its own. Returns `None` if it has had no effect
-    /// because the lease column rounds its expiry. All further claims then use a transaction.
+    /// Runs a statement that claims rows and commits on its own. Returns `None` if it has had no effect,
+    /// and the claim must be repeated in a transaction because the lease column may round.
     async fn claim_in_statement(
         &self,
         session: &mut Pooled<H>,
@@ -142,22 +143,15 @@ impl<H: Host> Shared<H> {
     ) -> Result<Option<QueryResult>, ClaimError> {
         match session.exec(step, statement, params).await {
             Ok(result) => Ok(Some(result)),
-            Err(error) if has_refused_rounding(&error) => {
-                self.rounds_expiries.with(|rounds| *rounds = true);
-                Ok(None)
-            }
+            Err(error) if has_refused_rounding(&error) => Ok(None),
             Err(error) => Err(ClaimError::from_db_error(Phase::Claim, error)),
         }
     }
 
-    /// Returns whether the uncommitted claim of `jobs` has lost its signature, and has been delayed for
-    /// so long that a late worker could have the same token.
-    fn is_confusable(&self, jobs: &[Leased]) -> bool {
-        jobs.first().is_some_and(|(_, token)| {
-            matches!(self.expiries, Expiries::Signed { .. })
-                && token.earliest_micros != token.expiry_micros
-                && !token.is_timely(self.options.lease, self.pool.host().now_micros())
-        })
+    /// Returns whether the lease column has rounded the signed expiry of `token`.
+    fn has_lost_signature(&self, token: Token) -> bool {
+        matches!(self.expiries, Expiries::Signed { .. })
+            && token.earliest_micros != token.expiry_micros
     }
 }
 
@@ -365,9 +359,15 @@ impl<H: Host> Lease<H> {
         }
         let params = &params;
         let mut jobs = shared.leased_jobs(&selected, params)?;
-        if shared.is_confusable(&jobs) {
-            roll_back(session).await.map_err(ClaimError::Database)?;
-            return Ok(Vec::new());
+        if let Some(&(_, token)) = jobs.first()
+            && shared.has_lost_signature(token)
+        {
+            shared.rounds_expiries.with(|rounds| *rounds = true);
+            if !token.is_timely(shared.options.lease, shared.pool.host().now_micros()) {
+                warn!("a claim was undone, because it took more than half of its lease");
+                roll_back(session).await.map_err(ClaimError::Database)?;
+                return Ok(Vec::new());
+            }
         }
         if let LeaseClaim::Stamped { stamp, .. } = self.claim_statements(params)
             && !jobs.is_empty()

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Microseconds per second.
 const SECOND: i64 = 1_000_000;
 
-/// The limit on the signature in [`Expiries::Signed`], in microseconds. It is a prime.
+/// The limit on the signature in [`Expiries::Signed`], in microseconds.
 const MAX_SIGNATURE: i64 = 997;
 
 /// How the lease strategy identifies the current holder of a row.
@@ -137,17 +137,20 @@ pub(super) enum Expiries {
     /// comes from the clock and from the process's signature, and renewals keep it. The token is the
     /// exact value that the column has stored, or two such values during a renewal.
     ///
-    /// A column with fewer than six digits loses the signature. The single statement then fails, and the
-    /// worker claims in a transaction, which it commits only if the claim [is timely](Token::is_timely).
+    /// The fraction is an odd number of microseconds, so a column with fewer than six digits always
+    /// rounds it, and loses the signature. The single statement then fails, and the worker claims in a
+    /// transaction, which it commits only if the claim [is timely](Token::is_timely).
     Signed { signature_micros: i64 },
 }
 
 impl Expiries {
     /// Returns the signed expiries of the process with this name.
     pub(super) fn signed(process: &str) -> Expiries {
-        let mix = |sum, byte| (sum * 31 + i64::from(byte)) % MAX_SIGNATURE;
+        // This is a prime, and the count of the odd numbers up to the limit.
+        const SIGNATURES: i64 = MAX_SIGNATURE / 2 + 1;
+        let mix = |sum, byte| (sum * 31 + i64::from(byte)) % SIGNATURES;
         Expiries::Signed {
-            signature_micros: process.bytes().fold(0, mix) + 1,
+            signature_micros: process.bytes().fold(0, mix) * 2 + 1,
         }
     }
 
@@ -158,7 +161,7 @@ impl Expiries {
             Expiries::Ordered => lease.fenced_expiry(now_micros),
             // A column of whole seconds rounds this to the same second as the other kinds have.
             Expiries::Signed { signature_micros } => {
-                let fraction = now_micros.rem_euclid(SECOND) / 2 - signature_micros;
+                let fraction = now_micros.rem_euclid(SECOND) / 4 * 2 - signature_micros;
                 lease.expiry(now_micros).saturating_add(fraction)
             }
         }

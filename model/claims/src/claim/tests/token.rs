@@ -49,6 +49,15 @@ fn a_claim_is_timely_while_more_than_half_of_its_lease_is_left() {
     assert!(!is_timely(15 * SECOND) && !is_timely(31 * SECOND));
 }
 
+#[test]
+fn a_column_with_fewer_than_six_digits_rounds_every_signed_expiry() {
+    for number in 0..1_000 {
+        let expiries = Expiries::signed(&format!("worker-{number}"));
+        let expiry = expiries.of_claim(LeaseDuration::default(), NOON + number * 1_009);
+        assert_ne!(expiry % 10, 0, "{expiries:?}");
+    }
+}
+
 /// A timestamp column that keeps multiples of `unit_micros`. PostgreSQL and MySQL round the other
 /// digits, and MariaDB truncates them.
 #[derive(Clone, Copy, Debug)]
@@ -249,7 +258,7 @@ proptest! {
     ) {
         let step = match queue.expiries {
             Expiries::Ordered => 64 * 5_i64.pow(queue.column.unit_micros.ilog10()),
-            Expiries::Signed { .. } => 2 * queue.column.unit_micros,
+            Expiries::Signed { .. } => 4.max(2 * queue.column.unit_micros),
             _ => queue.column.unit_micros,
         };
         let claim = queue.claim(NOON + start);
