@@ -4,6 +4,7 @@ use std::path::Path;
 
 use rowlock_reports::Diagnostic;
 use rowlock_reports::policy::Entry;
+use rowlock_scenarios::format::{Format, LaterVersion};
 
 use crate::input::read_source;
 use crate::output::file::{self, Access};
@@ -11,7 +12,11 @@ use crate::run::{Failure, Source};
 
 /// The words with which the version line starts.
 const SIGNATURE: &str = "rowlock baseline";
-const VERSION: &str = "2";
+const VERSION: u32 = 2;
+const FORMAT: Format = Format {
+    name: "baseline",
+    version: VERSION,
+};
 
 const INTRODUCTION: &str = "\
 # The accepted findings, each as RULE TABLES FUNCTION@CHECKSUM or KIND SUBJECTS ROUTES | CHECK > ACT.
@@ -141,11 +146,17 @@ impl Baseline {
 /// Checks the version line, which is the first line that is not a comment. The error consists of a
 /// message and a help text.
 fn check_version(line: &str) -> Result<(), (String, String)> {
-    match line.strip_prefix(SIGNATURE).map(str::trim) {
-        Some(VERSION) => Ok(()),
+    let stated = line.strip_prefix(SIGNATURE);
+    let stated = stated.map(|number| number.trim().parse::<u64>());
+    if let Some(Ok(version)) = stated {
+        let checked = FORMAT.reject_later(version);
+        checked.map_err(|later| (later.to_string(), LaterVersion::HELP.to_owned()))?;
+    }
+    match stated {
+        Some(Ok(version)) if version == u64::from(VERSION) => Ok(()),
         // Version 1 entries have no blamed statements. They cannot be converted, because each would
         // then accept every race with the same routes and subjects.
-        Some("1") => Err((
+        Some(Ok(1)) => Err((
             "this baseline is of version 1, whose lines cannot tell two races apart".to_owned(),
             format!(
                 "change this line to `{SIGNATURE} {VERSION}`, and accept the findings again with \
@@ -153,8 +164,8 @@ fn check_version(line: &str) -> Result<(), (String, String)> {
             ),
         )),
         Some(_) => Err((
-            format!("this Rowlock reads only version {VERSION} of the baseline"),
-            "upgrade Rowlock to the version that wrote this file".to_owned(),
+            "the version of this baseline is invalid".to_owned(),
+            format!("start the file with the line `{SIGNATURE} {VERSION}`"),
         )),
         None => Err((
             "this baseline has no version line".to_owned(),
@@ -215,7 +226,8 @@ mod tests {
         for (before, line, message) in [
             ("# old\n", "wrong-rows a a.py:f", "no version line"),
             ("", "error a a.py:f", "no version line"),
-            ("", "rowlock baseline 3", "reads only version 2"),
+            ("", "rowlock baseline 3", "from a later version of Rowlock"),
+            ("", "rowlock baseline two", "is invalid"),
             ("", "rowlock baseline 1", "cannot tell two races apart"),
             ("rowlock baseline 2\n", "wrong-rows a *", "unknown kind"),
             ("rowlock baseline 2\n", "lost a.n", "expected a route"),

@@ -9,8 +9,10 @@ use rowlock_reports::Diagnostic;
 use rowlock_reports::policy::FailOn;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::files::Project;
+use rowlock_scenarios::format::{Format, LaterVersion};
 use serde::Deserialize;
 use toml::Spanned;
+use toml::de::{DeTable, DeValue, Deserializer};
 
 use crate::baseline::Baseline;
 use crate::input::read_source;
@@ -83,22 +85,60 @@ impl Tool {
     }
 }
 
-type Parser = fn(&str) -> Result<Tool, toml::de::Error>;
+const FORMAT: Format = Format {
+    name: "settings file",
+    version: 1,
+};
 
-const FILES: [(&str, Parser); 2] = [
-    ("rowlock.toml", |text| {
-        let own = toml::from_str::<Own>(text)?;
-        Ok(Tool {
-            baseline: own.baseline,
-            fail_on: own.fail_on,
-            scan: own.scan,
-        })
-    }),
-    ("pyproject.toml", |text| {
-        let tools = toml::from_str::<PyProject>(text)?.tool;
-        Ok(tools.and_then(|tools| tools.rowlock).unwrap_or_default())
-    }),
+/// A file in which a project can have its settings.
+struct SettingsFile {
+    name: &'static str,
+    /// The keys that lead from the top of the file to the table of the settings.
+    table: &'static [&'static str],
+    deserialize: fn(Deserializer<'_>) -> Result<Tool, toml::de::Error>,
+}
+
+const FILES: [SettingsFile; 2] = [
+    SettingsFile {
+        name: "rowlock.toml",
+        table: &[],
+        deserialize: |document| {
+            let own = Own::deserialize(document)?;
+            Ok(Tool {
+                baseline: own.baseline,
+                fail_on: own.fail_on,
+                scan: own.scan,
+            })
+        },
+    },
+    SettingsFile {
+        name: "pyproject.toml",
+        table: &["tool", "rowlock"],
+        deserialize: |document| {
+            let tools = PyProject::deserialize(document)?.tool;
+            Ok(tools.and_then(|tools| tools.rowlock).unwrap_or_default())
+        },
+    },
 ];
+
+impl SettingsFile {
+    fn parse(&self, source: &Source) -> Result<Tool, Failure> {
+        let invalid = |error: &toml::de::Error| problem(source, error.span(), error.message());
+        let mut document = DeTable::parse(&source.text).map_err(|error| invalid(&error))?;
+        let mut keys = self.table.iter();
+        let table = keys.try_fold(document.get_mut(), |table, key| {
+            match table.get_mut(*key)?.get_mut() {
+                DeValue::Table(inner) => Some(inner),
+                _ => None,
+            }
+        });
+        if let Some(Err(later)) = table.map(|table| FORMAT.take_version(table)) {
+            let message = format!("{}; {}", later.message, LaterVersion::HELP);
+            return Err(problem(source, Some(later.span), &message));
+        }
+        (self.deserialize)(document.into()).map_err(|error| invalid(&error))
+    }
+}
 
 impl Settings {
     /// Reads the settings of the project in `directory`, which is empty for the working directory.
@@ -120,10 +160,12 @@ impl Settings {
             existing(name).map_err(|error| Failure::Files(vec![Diagnostic::file(name, error)]))
         };
         let mut tables = Vec::new();
-        for (name, parse) in FILES {
-            let Some(path) = find(name)? else { continue };
+        for file in &FILES {
+            let Some(path) = find(file.name)? else {
+                continue;
+            };
             let source = read_source(&path).map_err(|problem| Failure::Files(vec![*problem]))?;
-            let tool = parse(&source.text).map_err(|e| problem(&source, e.span(), e.message()))?;
+            let tool = file.parse(&source)?;
             if !tool.is_empty() {
                 tables.push((source, tool));
             }

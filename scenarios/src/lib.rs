@@ -7,6 +7,7 @@ pub mod actor;
 pub mod binding;
 pub mod expr;
 pub mod files;
+pub mod format;
 pub mod harness;
 pub mod monitor;
 pub mod pinned;

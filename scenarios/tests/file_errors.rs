@@ -470,7 +470,7 @@ fn schedule_errors() {
         (
             "schedule 1",
             "schedule 2",
-            "x:1:1: unsupported schedule file version\n    help: this version of rowlock reads `rowlock schedule 1`",
+            "x:1:1: this schedule is from a later version of Rowlock: its format has version 2, and this Rowlock reads only up to version 1\n    help: upgrade Rowlock to read it",
         ),
         (
             "rowlock schedule 1",

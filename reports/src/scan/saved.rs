@@ -1,10 +1,16 @@
 //! Reads the JSON report of an earlier scan, for `rowlock show` and `rowlock accept`.
 
+use rowlock_scenarios::format::{Format, LaterVersion};
 use serde::Deserialize;
 
 use super::Level;
 use crate::json::SCHEMA;
 use crate::policy::Entry;
+
+const FORMAT: Format = Format {
+    name: "report",
+    version: SCHEMA,
+};
 
 /// The findings of a JSON report that were not accepted at the time of the scan.
 #[derive(Clone, Debug)]
@@ -33,10 +39,15 @@ struct Location {
     file: String,
 }
 
+/// The only key that a line has in every version of the format.
+#[derive(Deserialize)]
+struct Version {
+    schema: u64,
+}
+
 /// The keys that identify the type of a line in a JSON report.
 #[derive(Deserialize)]
 struct Header {
-    schema: u32,
     r#type: String,
     status: Option<String>,
     /// The number of recorded requests. Only the summary of a scan has this key, which
@@ -58,13 +69,16 @@ impl SavedReport {
             .filter(|(_, line)| !line.trim().is_empty())
         {
             let invalid = |_| format!("line {number} is not part of a scan's JSON report");
-            let header: Header = serde_json::from_str(line).map_err(invalid)?;
-            if header.schema != SCHEMA {
+            let Version { schema } = serde_json::from_str(line).map_err(invalid)?;
+            let checked = FORMAT.reject_later(schema);
+            checked.map_err(|later| format!("{later}; {}", LaterVersion::HELP))?;
+            if schema < u64::from(SCHEMA) {
                 return Err(
-                    "another version of Rowlock has written this report; run the scan again"
+                    "an earlier version of Rowlock has written this report; run the scan again"
                         .to_owned(),
                 );
             }
+            let header: Header = serde_json::from_str(line).map_err(invalid)?;
             match (header.r#type.as_str(), header.status.as_deref()) {
                 ("finding", Some("new")) => {
                     findings.push(serde_json::from_str(line).map_err(invalid)?)

@@ -19,7 +19,13 @@ use super::property::{Groups, add_contract, add_property, allow_all_faults, prop
 use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Live, Process, Program, Property, Scenario, When, pinned};
 use crate::SESSIONS_MAX;
+use crate::format::Format;
 use crate::source::{FileError, Problem, Source, Text};
+
+const FORMAT: Format = Format {
+    name: "scenario",
+    version: 1,
+};
 
 /// The keys that a variant may override.
 const VARIANT_KEYS: [&str; 28] = [
@@ -67,6 +73,9 @@ pub(super) fn scenario(
 ) -> Result<Scenario, FileError> {
     let text = source.text.clone();
     let (mut document, errors) = DeTable::parse_recoverable(&text);
+    if let Err(problem) = FORMAT.take_version(document.get_mut()) {
+        return Err(FileError::new(source, vec![problem]));
+    }
     if !errors.is_empty() {
         let problems = errors.iter().map(|error| {
             let span = error.span().unwrap_or(0..0);

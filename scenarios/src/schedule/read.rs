@@ -19,28 +19,20 @@ use super::literal::{Cursor, ParseMessage};
 use super::write::{default_tag, implied_kind, needs_quotes};
 use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
 use crate::SESSIONS_MAX;
+use crate::format::Format;
 use crate::scenario::{LABEL_HELP, is_label};
 use crate::source::{Problem, Source};
+
+/// The format whose version [`HEADER`] states.
+const FORMAT: Format = Format {
+    name: "schedule",
+    version: 1,
+};
 
 /// Parses a complete schedule file.
 pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
     let mut lines = Lines::new(&source.text);
-    let first = lines.next_raw();
-    match first {
-        Some(line) if line.text == HEADER => {}
-        Some(line) if line.text.starts_with("rowlock schedule ") => {
-            let message = "unsupported schedule file version";
-            return Err(line
-                .problem(message)
-                .help(format!("this version of rowlock reads `{HEADER}`")));
-        }
-        _ => {
-            return Err(Problem::new(
-                0..0,
-                format!("expected `{HEADER}` on the first line"),
-            ));
-        }
-    }
+    check_version(lines.next_raw().map_or("", |line| line.text))?;
     let mut file = ScheduleFile {
         title: "".into(),
         scenario: "".into(),
@@ -95,6 +87,20 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
         ));
     }
     Ok(file)
+}
+
+/// Checks the first line of a file, which states the version of its format.
+fn check_version(line: &str) -> Result<(), Problem> {
+    let stated = line.strip_prefix("rowlock schedule ");
+    if let Some(Ok(version)) = stated.map(str::parse) {
+        let checked = FORMAT.reject_later(version);
+        checked.map_err(|later| later.at(0..line.len()))?;
+    }
+    if line != HEADER {
+        let message = format!("expected `{HEADER}` on the first line");
+        return Err(Problem::new(0..0, message));
+    }
+    Ok(())
 }
 
 /// A line without its line terminator.
