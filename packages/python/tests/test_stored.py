@@ -118,7 +118,7 @@ def test_no_stored_file_has_changed():
         listing, directory = STORED / f"{release}.sha256", STORED / release
         assert checksum(listing) == seal, f"restore {listing}"
         listed = dict(reversed(line.split("  ")) for line in listing.read_text().splitlines())
-        files = (each for each in directory.rglob("*") if each.is_file())
+        files = (each for each in directory.rglob("*") if each.is_file() and each.suffix != ".pyc")
         found = {each.relative_to(directory).as_posix(): checksum(each) for each in files}
         assert found == listed, f"restore {directory}"
 
@@ -173,10 +173,8 @@ def test_a_regression_file_is_found_and_still_fails(project, monkeypatch, suite)
     [
         (["check", "unstated.toml"], "1 finding accepted"),
         (UNSTATED, "1 finding accepted"),
-        # The library's statement that acknowledges a batch has changed since 0.5.0.
-        (["check", "batch.toml"], "3 findings accepted"),
     ],
-    ids=["steps", "program", "actor"],
+    ids=["steps", "program"],
 )
 def test_a_baseline_accepts_its_findings(project, check, accepted):
     command, *rest = check
@@ -184,9 +182,21 @@ def test_a_baseline_accepts_its_findings(project, check, accepted):
     assert_reports(result, 0, accepted)
 
 
+# These are statements of the claim library, one of which has gained a condition since 0.5.0.
+CHANGED_STATEMENTS = "SELECT@a7bc8b > SELECT@a1cca9"
+
+
+def test_a_baseline_accepts_only_the_unchanged_statements_of_an_actor(project):
+    check = ["check", "--guarantee=no-race", "--baseline=accepted.txt", "batch.toml"]
+    assert_reports(rowlock(*check), 1, "2 findings accepted")
+    replace_in(project / "accepted.txt", CHANGED_STATEMENTS, "*")
+    assert_reports(rowlock(*check), 0, "3 findings accepted")
+
+
 @pytest.mark.parametrize("name", ["pyproject.toml", "rowlock.toml"])
 def test_settings_take_effect(project, name):
     shutil.copy(project / "settings" / name, project)
+    replace_in(project / "accepted.txt", CHANGED_STATEMENTS, "*")
     # The setting `fail-on` lets this finding pass without its entry.
     replace_in(project / "accepted.txt", "\ndiffers ", "\n# differs ")
     result = rowlock("check", "batch.toml", "--guarantee=no-race")
