@@ -471,7 +471,8 @@ impl Connection {
 
     /// Queues a message for the client, and adds it to the result of the running request.
     pub(crate) fn accept(&mut self, received: &Message) {
-        let Message { kind, body } = received;
+        let added_error = self.relay_added_error(received);
+        let Message { kind, body } = added_error.as_ref().unwrap_or(received);
         let cancels_itself = self.running.iter().any(|r| r.request.cancels_itself);
         match *kind {
             // These messages answer the statement with which the proxy cancels the request.

@@ -14,7 +14,7 @@ use rowlock_mysql_packets::Login;
 use super::swap::{Direction, Swap};
 use crate::postgres::decode::{self, Format};
 use crate::postgres::frontend::{c_string, frame};
-use crate::postgres::message::{FieldDescription, Reader};
+use crate::postgres::message::{FieldDescription, Message, Reader};
 use crate::postgres::types::TypeNames;
 
 const CANCEL_REQUEST: u32 = 80_877_102;
@@ -93,6 +93,9 @@ pub(crate) struct Request {
     /// Whether the request comes from the candidate fix that this run tries, and not from the
     /// client.
     pub(crate) is_added: bool,
+    /// The error of an added statement that has aborted the transaction just before this request. The
+    /// client gets it in place of the error that only says that the transaction is aborted.
+    pub(crate) added_error: Option<Message>,
     /// Whether the proxy has made the request [cancel itself](Self::cancel_at_start).
     pub(crate) cancels_itself: bool,
 }

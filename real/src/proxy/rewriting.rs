@@ -1,19 +1,23 @@
 //! Changes the requests of a connection on their way to the server, in order to try a fix.
 //!
 //! An added statement is a request of its own, so the search schedules it like any other. The client
-//! does not get its replies.
+//! does not get its replies. If it conflicts with another transaction on PostgreSQL, the client gets
+//! that error in reply to its own statement, as it does on a simulator.
 
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Statement, StatementKind};
-use rowlock_model::{Dialect, Value};
+use rowlock_model::{Dialect, ErrorClass, TransactionStatus, Value};
 
 use super::Halt;
 use super::connection::{Connection, Running};
 use super::execution::Execution;
 use super::request::{Request, RequestEnd};
 use crate::client::mysql::{COM_QUERY, COM_STMT_PREPARE, command, interpolate};
-use crate::postgres::frontend::{c_string, encode_extended, frame};
-use crate::postgres::message::Reader;
+use crate::postgres::frontend::{c_string, close_statement, encode_extended, frame};
+use crate::postgres::message::{self, Message, Reader};
+
+/// The name under which a statement that a fix adds is prepared on PostgreSQL.
+const ADDED_STATEMENT: &str = "rowlock_fix";
 
 /// Returns PostgreSQL's `messages` with the text of each `Query` and `Parse` passed through `replace`.
 pub(crate) fn replace_sql(messages: &[u8], replace: impl Fn(&str) -> Option<String>) -> Vec<u8> {
@@ -52,8 +56,10 @@ impl Connection {
             Some(_) => (command(COM_QUERY, sql), RequestEnd::Query),
             // A simple query would destroy the unnamed prepared statement.
             None => {
-                let bytes = encode_extended("rowlock_fix", sql, &[]);
-                (bytes.map_err(Halt::invalid)?, RequestEnd::Sync)
+                let bytes = encode_extended(ADDED_STATEMENT, sql, &[]).map_err(Halt::invalid)?;
+                // The server has not closed the previous added statement if that has failed.
+                let bytes = [close_statement(ADDED_STATEMENT), bytes].concat();
+                (bytes, RequestEnd::Sync)
             }
         };
         self.queued.push_back(Request {
@@ -65,6 +71,19 @@ impl Connection {
             ..Request::default()
         });
         Ok(())
+    }
+
+    /// Passes the error of an added statement on to the client's request that follows it. Returns the
+    /// message that replaces `received`, if that is the error of such a request.
+    pub(super) fn relay_added_error(&mut self, received: &Message) -> Option<Message> {
+        let running = self.running.as_mut();
+        let running = running.filter(|_| received.kind == message::ERROR)?;
+        if !running.request.is_added {
+            return running.request.added_error.take();
+        }
+        let next = self.queued.iter_mut().find(|request| !request.is_added)?;
+        next.added_error.get_or_insert_with(|| received.clone());
+        None
     }
 
     /// Applies a candidate fix (`rewriter`) to a request of the client. This queues the statements
@@ -169,16 +188,28 @@ impl Execution<'_> {
     /// Updates the tracked transaction state after a request has completed, if the run tries a
     /// candidate fix.
     ///
-    /// Fails if the request is a statement that the fix has added, and it has failed. The client
-    /// does not see the replies of such a statement, so it could not handle the error, and the run
-    /// cannot continue.
+    /// Fails if the request is a statement that the fix has added, and it has failed with an error that
+    /// does not [reach the client](Connection::relay_added_error). The client could not handle that
+    /// error, so the run cannot continue.
     pub(crate) fn complete_rewritten(&mut self, at: usize, running: &Running) -> Result<(), Halt> {
         let (Some(rewriter), connection) = (&self.policy.rewriter, &mut self.connections[at])
         else {
             return Ok(());
         };
         let error = running.result.error.as_ref();
-        if let Some(error) = error.filter(|_| running.request.is_added) {
+        // In an aborted transaction, the client's own statement is certain to fail too.
+        let is_relayed = running.result.status == TransactionStatus::Failed
+            && connection
+                .queued
+                .iter()
+                .any(|next| next.added_error.is_some())
+            && error.is_some_and(|error| {
+                matches!(
+                    error.class,
+                    ErrorClass::Serialization | ErrorClass::Deadlock
+                )
+            });
+        if let Some(error) = error.filter(|_| running.request.is_added && !is_relayed) {
             return Err(Halt::invalid(format!(
                 "a statement of the fix failed: {error}"
             )));
