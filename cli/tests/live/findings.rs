@@ -24,6 +24,11 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         long(trial("fixes", Dialect::Postgres, fixes)),
         trial("judges", Dialect::Postgres, judges),
         trial("asks_for_the_level", Dialect::Postgres, asks_for_the_level),
+        trial(
+            "tries_a_dummy_write",
+            Dialect::Postgres,
+            tries_a_dummy_write,
+        ),
         long(trial("explains", Dialect::MySql, explains)),
         long(trial("fixes", Dialect::MySql, fixes)),
         trial("judges", Dialect::MySql, judges),
@@ -243,6 +248,46 @@ fn asks_for_the_level(database: &str) -> Result<(), Failed> {
     );
     let begin = &fixes["found"][0]["statements"][0]["new_sql"];
     assert_eq!(begin, "BEGIN ISOLATION LEVEL SERIALIZABLE", "{fixes}");
+    Ok(())
+}
+
+/// The error of the added write must reach the process, which then retries and sends that write again.
+fn tries_a_dummy_write(database: &str) -> Result<(), Failed> {
+    let scenario = |first: &str| {
+        format!(
+            r#"
+            title = "One badge"
+            databases = ["{database}"]
+            isolation = ["repeatable read"]
+            bounds = {{ rounds = 2 }}
+            never = [{{ name = "two", sql = "SELECT 1 FROM badge HAVING count(*) > 1" }}]
+            setup = """
+                CREATE TABLE team (id int PRIMARY KEY, name text); INSERT INTO team VALUES (7, 'a');
+                CREATE TABLE badge (owner int REFERENCES team)"""
+            [[process]]
+            name = "user"
+            count = 2
+            step = [
+                {{ sql = "BEGIN" }},
+                {first}
+                {{ name = "count", sql = "SELECT count(*) AS n FROM badge WHERE owner = 7", retry = ["serialization"] }},
+                {{ when = "count.n == 0", sql = "INSERT INTO badge VALUES (7)" }},
+                {{ sql = "COMMIT" }},
+            ]"#
+        )
+    };
+    let (lines, _) = check(&[scenario("")], &["--on", database, "--fixes=always"], 1)?;
+    let fixes = lines.iter().find(|line| line["type"] == "fixes");
+    let fixes = fixes.ok_or("no fix was tried")?;
+    let fix = &fixes["found"][0];
+    assert_eq!(fix["kind"], "dummy-write", "{fixes}");
+    assert_eq!(fix["new_errors"].as_array().map(Vec::len), Some(1), "{fix}");
+    assert_eq!(fix["new_errors"][0][0], "40001", "{fix}");
+    assert_eq!(fixes["alternative"]["level"], "serializable", "{fixes}");
+    let write = &fix["statements"][0]["before"];
+    let step = format!(r#"{{ sql = {write}, retry = ["serialization"] }},"#);
+    let (lines, _) = check(&[scenario(&step)], &["--on", database], 0)?;
+    assert_eq!(lines[0]["verdict"], "holds", "{}", lines[0]);
     Ok(())
 }
 

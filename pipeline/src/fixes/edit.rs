@@ -8,7 +8,7 @@ use rowlock_model::{Dialect, Isolation, Value};
 use rowlock_reports::fixes::{Change, ChangedStatement, Sender};
 
 use super::level::with_level;
-use super::lookup::Lookup;
+use super::lookup::{Lookup, Search};
 use super::statement::{
     is_row_query, literal, missing_lock, pattern, with_lock, with_locked_subqueries, with_order,
     with_prologue,
@@ -48,14 +48,18 @@ pub(super) enum Action {
     LockSubqueries(Arc<str>),
     BeginImmediate,
     /// Locks a parent row before the statement, with
-    /// `SELECT 1 FROM table WHERE key = value FOR UPDATE`. The value is the one that the
-    /// statement's condition requires for `column` of the table `searched`. For example,
-    /// `WHERE team_id = 7` leads to a lock on the `team` row with `id = 7`.
-    LockParent {
-        table: String,
-        key: String,
-        searched: Arc<str>,
+    /// `SELECT 1 FROM table WHERE key = value FOR UPDATE`.
+    LockParent(ParentRow),
+    /// Writes a parent row before the statement, by setting the given column to its own value.
+    WriteParent(ParentRow, String),
+    /// Writes the rows that the statement reads before it, by setting a column to its own value.
+    WriteRows {
+        /// The table that the statement searches.
+        table: Arc<str>,
+        /// The column to set, as SQL.
         column: String,
+        /// The indexes of the [parts](Search::parts) of the statement's condition that select the rows.
+        parts: Vec<usize>,
     },
     Order(String),
     /// Makes a statement such as `BEGIN` or `SET TRANSACTION` choose this isolation level.
@@ -65,6 +69,25 @@ pub(super) enum Action {
     Surround(Vec<String>, Option<&'static str>),
     /// Inserts these statements into a batch, at the start of its transaction.
     Insert(Vec<String>),
+}
+
+/// The row of `table` whose `key` has the value that a statement's condition requires for `column` of
+/// the table `searched`. For example, `WHERE team_id = 7` identifies the `team` row with `id = 7`.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct ParentRow {
+    pub(super) table: String,
+    pub(super) key: String,
+    pub(super) searched: Arc<str>,
+    pub(super) column: String,
+}
+
+/// Returns an `UPDATE` that changes no value in the rows of `target` that satisfy all `conditions`.
+fn dummy_update(target: &str, column: &str, conditions: &[String]) -> String {
+    let mut sql = format!("UPDATE {target} SET {column} = {column}");
+    if !conditions.is_empty() {
+        sql += &format!(" WHERE {}", conditions.join(" AND "));
+    }
+    sql
 }
 
 /// Identifies the statements that an edit applies to: one step of a script, or all statements of
@@ -96,6 +119,24 @@ impl Site {
 }
 
 impl Edit {
+    /// Returns the condition that selects the `parent` row of `statement`. `args` is as for
+    /// [`apply`](Self::apply).
+    fn parent_condition(
+        &self,
+        parent: &ParentRow,
+        statement: &Statement<'_>,
+        args: Option<&[Value]>,
+    ) -> Option<String> {
+        let value = Lookup::of(statement, &parent.searched)?.value_of(&parent.column)?;
+        let value = match (args, &self.site.step) {
+            // A program sends other values in other runs, so the report shows a placeholder such as
+            // `:team_id`.
+            (None, None) => format!(":{}", parent.column),
+            _ => literal(statement, value, args.unwrap_or_default()),
+        };
+        Some(format!("{} = {value}", parent.key))
+    }
+
     /// Returns how to rewrite `statement`, which was sent with the arguments `args`. If `args` is
     /// `None`, the result is meant for a report, and has a placeholder instead of a program's
     /// actual value.
@@ -115,21 +156,24 @@ impl Edit {
             }
             Action::BeginImmediate if self.begins => {}
             Action::BeginImmediate => rewrite.sql = Some("BEGIN IMMEDIATE".to_owned()),
-            Action::LockParent {
-                table,
-                key,
-                searched,
-                column,
-            } => {
-                let value = Lookup::of(statement, searched)?.value_of(column)?;
-                let value = match (args, &self.site.step) {
-                    // A program sends other values in other runs, so the report shows a placeholder
-                    // such as `:team_id`.
-                    (None, None) => format!(":{column}"),
-                    _ => literal(statement, value, args.unwrap_or_default()),
-                };
-                let sql = format!("SELECT 1 FROM {table} WHERE {key} = {value} FOR UPDATE");
+            Action::LockParent(parent) => {
+                let table = &parent.table;
+                let condition = self.parent_condition(parent, statement, args)?;
+                let sql = format!("SELECT 1 FROM {table} WHERE {condition} FOR UPDATE");
                 rewrite.before = vec![sql];
+            }
+            Action::WriteParent(parent, column) => {
+                let condition = self.parent_condition(parent, statement, args)?;
+                rewrite.before = vec![dummy_update(&parent.table, column, &[condition])];
+            }
+            Action::WriteRows {
+                table,
+                column,
+                parts,
+            } => {
+                let search = Search::of(statement, table)?;
+                let conditions = search.conditions(parts, args.unwrap_or_default())?;
+                rewrite.before = vec![dummy_update(&search.target(), column, &conditions)];
             }
             Action::Order(key) => rewrite.sql = Some(with_order(statement, key)?),
             Action::RaiseLevel(level) => {

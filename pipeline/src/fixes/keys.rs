@@ -103,6 +103,20 @@ impl Keys {
         child.name != parent.name && self.foreign.iter().any(is_between)
     }
 
+    /// Returns whether the [parents](Self::parent) come from foreign keys, and not from names.
+    pub(super) fn are_parents_declared(&self) -> bool {
+        !self.foreign.is_empty()
+    }
+
+    /// Returns a column of `table` that is in no known key, or else its first column. A key is often
+    /// generated, and the server then refuses to set it.
+    pub(super) fn plain_column<'a>(&self, table: &'a Table) -> Option<&'a Arc<str>> {
+        let is_key = |name: &str| self.unique_keys(table).flatten().any(|key| key == name);
+        let mut columns = table.columns.iter();
+        let plain = columns.find(|name| !is_key(&fold(name)));
+        plain.or(table.columns.first())
+    }
+
     /// Returns the table and the column among `tables` to which a column of `child` refers.
     ///
     /// In a schema that declares no foreign key at all, `team_id` refers to a table such as `app_teams`.
@@ -112,7 +126,7 @@ impl Keys {
         child: &Table,
         column: &str,
     ) -> Option<(&'a Table, &'a Arc<str>)> {
-        if self.foreign.is_empty() {
+        if !self.are_parents_declared() {
             let parent = namesake(tables, child, column)?;
             let mut names = self.unique(parent).take(1).chain([column, "id"]);
             return Some((parent, names.find_map(|name| column_of(parent, name))?));

@@ -65,34 +65,15 @@ pub(crate) fn searched_columns(statement: &Statement<'_>, table: &str) -> Option
 }
 
 impl Lookup {
-    /// Parses the condition with which `statement` searches `table`. Returns `None` unless the
-    /// statement searches the table in exactly one place, with a `WHERE` clause. If a write also
-    /// searches its own table in a subquery, the subquery's condition is used.
+    /// Parses the condition with which `statement` searches `table`. Returns `None` unless there is
+    /// [one such search](Search::of), and it has a `WHERE` clause.
     pub(super) fn of(statement: &Statement<'_>, table: &str) -> Option<Lookup> {
-        let mut positions = mentions(statement, table);
-        if positions.len() > 1 && statement.verb().is_write() {
-            positions.retain(|at| Some(*at) != statement.table_position());
-        }
-        let [at] = positions[..] else {
-            return None;
-        };
+        let search = Search::of(statement, table)?;
+        let at = search.table;
+        let start = search.condition.as_ref()?.start;
+        let parts = search.parts();
+        let terms = Vec::from_iter(parts.iter().filter_map(|part| search.term(part.clone())));
         let depth = statement.depth(at);
-        let end = statement.clause_end(at, &[]);
-        let find = |from: usize, keywords: &[&str]| {
-            Some(statement.clause_end(from, keywords)).filter(|found| *found < end)
-        };
-        if find(at, &["union", "intersect", "except"]).is_some() {
-            return None;
-        }
-        let start = find(at, &["where"])? + 1;
-        let stop = find(start, &AFTER_WHERE).or(find(start, &["on", "lock"]));
-        let condition = start..stop.unwrap_or(end);
-        let reader = Reader {
-            statement,
-            alias: fold(statement.tokens().get(alias_at(statement, at))?.name()?),
-        };
-        let parts = reader.conjuncts(condition.clone());
-        let terms = Vec::from_iter(parts.iter().filter_map(|part| reader.term(part.clone())));
         let has_list =
             (at..start).any(|p| statement.is_symbol(p, ',') && statement.depth(p) == depth);
         let is_joined = has_list && !statement.is(at - 1, &["update"]);
@@ -138,13 +119,53 @@ fn is_whole_question(statement: &Statement<'_>, table: usize, clause: usize) -> 
     !(0..end).any(is_other_input) && !AGGREGATES.iter().any(|name| statement.calls(name))
 }
 
-struct Reader<'a> {
-    statement: &'a Statement<'a>,
+/// The place at which a statement searches one table.
+pub(super) struct Search<'a> {
+    pub(super) statement: &'a Statement<'a>,
+    /// The token position of the table's name.
+    pub(super) table: usize,
     /// The folded name by which the statement refers to the table.
     alias: String,
+    /// The token positions of the `WHERE` condition, if there is one.
+    condition: Option<Range<usize>>,
 }
 
-impl Reader<'_> {
+impl<'a> Search<'a> {
+    /// Returns `None` unless `statement` searches `table` in exactly one place. If a write also
+    /// searches its own table in a subquery, that subquery is the place.
+    pub(super) fn of(statement: &'a Statement<'a>, table: &str) -> Option<Search<'a>> {
+        let mut positions = mentions(statement, table);
+        if positions.len() > 1 && statement.verb().is_write() {
+            positions.retain(|at| Some(*at) != statement.table_position());
+        }
+        let [at] = positions[..] else {
+            return None;
+        };
+        let end = statement.clause_end(at, &[]);
+        let find = |from: usize, keywords: &[&str]| {
+            Some(statement.clause_end(from, keywords)).filter(|found| *found < end)
+        };
+        if find(at, &["union", "intersect", "except"]).is_some() {
+            return None;
+        }
+        let condition = find(at, &["where"]).map(|clause| {
+            let stop = find(clause, &AFTER_WHERE).or(find(clause, &["on", "lock"]));
+            clause + 1..stop.unwrap_or(end)
+        });
+        Some(Search {
+            statement,
+            table: at,
+            alias: fold(statement.tokens().get(alias_at(statement, at))?.name()?),
+            condition,
+        })
+    }
+
+    /// Returns the token positions of the parts of the condition, which must all be true.
+    pub(super) fn parts(&self) -> Vec<Range<usize>> {
+        let condition = self.condition.clone();
+        condition.map_or_else(Vec::new, |condition| self.conjuncts(condition))
+    }
+
     fn without_parentheses(&self, mut range: Range<usize>) -> Range<usize> {
         let statement = self.statement;
         while range.len() > 2
@@ -190,7 +211,7 @@ impl Reader<'_> {
     }
 
     /// Returns the position after the PostgreSQL cast that starts at `at`, or `at` if there is none.
-    fn after_cast(&self, at: usize) -> usize {
+    pub(super) fn after_cast(&self, at: usize) -> usize {
         let statement = self.statement;
         if !statement.is_symbol(at, ':') || !statement.is_symbol(at + 1, ':') {
             return at;
@@ -235,14 +256,15 @@ impl Reader<'_> {
     }
 
     /// Returns the column of the table that is named at a position, and the position after it.
-    fn column(&self, at: usize) -> Option<(String, usize)> {
+    pub(super) fn column(&self, at: usize) -> Option<(String, usize)> {
         let name = self.statement.table_at(at)?;
         let is_own = name.schema.is_none_or(|qualifier| qualifier == self.alias);
         let is_name = value_at(self.statement, at).is_none();
         (is_own && is_name).then(|| (name.name, self.statement.name_end(at)))
     }
 
-    fn term(&self, range: Range<usize>) -> Option<Term> {
+    /// Parses one [part](Self::parts) of the condition. Returns `None` if its form is not understood.
+    pub(super) fn term(&self, range: Range<usize>) -> Option<Term> {
         let statement = self.statement;
         let Range { start, end } = self.without_parentheses(range);
         if statement.is(start, &["not"]) {

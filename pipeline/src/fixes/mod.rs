@@ -3,9 +3,10 @@
 //!
 //! `history` collects the statements of the counterexample. `derive` builds the candidates from the
 //! *check*, the read whose result went stale, and the *act*, the write that relied on it. It uses
-//! the check's `WHERE` condition (`lookup`), the keys of the tables (`keys`) and the isolation levels
-//! of the transactions (`level`). `migration` builds candidates from the table locks of a schema change
-//! instead. `trial` searches the case with each candidate, on the backend that produced the finding.
+//! the check's `WHERE` condition (`lookup` and `selection`), the keys of the tables (`keys`) and the
+//! isolation levels of the transactions (`level`). `migration` builds candidates from the table locks of
+//! a schema change instead. `trial` searches the case with each candidate, on the backend that produced
+//! the finding.
 //!
 //! The work is bounded by numbers of states and runs, so the result is as reproducible as the
 //! finding, unless a time limit ends it. A scan sets such a limit.
@@ -23,6 +24,7 @@ mod keys;
 mod level;
 mod lookup;
 mod migration;
+mod selection;
 mod sqlite;
 mod statement;
 mod trial;
@@ -213,7 +215,8 @@ fn may_be_fixed_by_trial(violation: &Violation) -> bool {
 
 /// Derives the candidate fixes for a violation and tries them in order, until one removes the race.
 /// If that one is a lock which causes new errors, such as deadlocks, the remaining candidates are
-/// tried in search of a better one.
+/// tried in search of a better one. If it is a dummy write, a higher isolation level is tried as its
+/// alternative.
 fn find(
     case: &Case,
     (exploration, violation): (&Exploration, &Violation),
@@ -253,11 +256,17 @@ fn find(
     });
     while let Some(candidate) = candidates.pop_front() {
         let is_isolation = matches!(candidate.change, Change::Isolation { .. });
-        // An earlier candidate already works, although it needs a retry in one place. A higher
-        // isolation level would need retries everywhere, so it cannot be better.
-        if (is_isolation && !fixes.found.is_empty())
-            || (candidate.adds_transaction() && !trials.can_add_transaction())
-        {
+        let is_index = |fix: &Fix| matches!(fix.change, Change::UniqueIndex { .. });
+        let is_dummy_write = |change: &Change| matches!(change, Change::DummyWrite { .. });
+        let seeks_alternative = fixes.found.iter().any(|fix| is_dummy_write(&fix.change));
+        // An earlier candidate already works, although it needs a retry in one place. A dummy write
+        // needs one too, and a higher isolation level needs retries everywhere, so neither is better.
+        let is_needless = if is_isolation {
+            !fixes.found.is_empty() && !seeks_alternative
+        } else {
+            is_dummy_write(&candidate.change) && !fixes.found.iter().all(is_index)
+        };
+        if is_needless || (candidate.adds_transaction() && !trials.can_add_transaction()) {
             continue;
         }
         let result = trier.try_change(trials, &candidate);
@@ -281,9 +290,12 @@ fn find(
             }
             (Err(_), _) => continue,
         };
+        if seeks_alternative {
+            fixes.alternative = Some(fix).filter(|fix| fix.remaining.is_none());
+            break;
+        }
         // A new duplicate key error is the purpose of a unique index, so an index ends the search.
         // A new deadlock is a drawback of a lock, so the search continues for a better fix.
-        let is_index = |fix: &Fix| matches!(fix.change, Change::UniqueIndex { .. });
         let is_final = fix.new_errors.is_empty() || is_index(&fix) || migration.is_some();
         // The rows of a later test may violate the index, so a scan also looks for a fallback.
         let needs_reserve = is_index(&fix) && !deriver.is_whole_program;

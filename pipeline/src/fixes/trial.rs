@@ -23,6 +23,9 @@ use crate::backend::{ErrorRules, Trial, Trials, is_of_workers, is_transient};
 /// The code of the error with which MySQL and MariaDB abort a transaction to end a deadlock.
 const INNODB_DEADLOCK: &str = "1213";
 
+/// The code of the error with which PostgreSQL aborts the second transaction that writes a row.
+const SERIALIZATION_FAILURE: &str = "40001";
+
 #[derive(Debug)]
 struct Rules {
     candidate: Option<Candidate>,
@@ -290,6 +293,11 @@ impl<'t> Trier<'t> {
         // deadlock. The search cannot show that if all its processes work on the same value.
         if matches!(candidate.change, Change::RangeLock { .. }) {
             errors.insert(INNODB_DEADLOCK.into(), ErrorClass::Deadlock);
+        }
+        // This error is the purpose of a dummy write. It does not count as new if the case already
+        // has it in another statement.
+        if matches!(candidate.change, Change::DummyWrite { .. }) {
+            errors.insert(SERIALIZATION_FAILURE.into(), ErrorClass::Serialization);
         }
         let new_errors = errors
             .iter()

@@ -31,6 +31,10 @@ pub struct Fixes {
     /// if the first is a unique index, the second is kept as a fallback until all tests have run,
     /// because the rows of a later test may violate the index.
     pub found: Vec<Fix>,
+    /// A higher isolation level that a search has verified too, if the change in `found` is a
+    /// [dummy write](Change::DummyWrite).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alternative: Option<Fix>,
     /// Advice that has not been verified by a search. It is shown only if `found` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<Unchecked>,
@@ -142,6 +146,14 @@ pub enum Change {
         /// The column by which the parent row is found, such as `id`.
         key: String,
     },
+    /// A transaction at PostgreSQL's REPEATABLE READ writes rows without changing their values. The
+    /// server then aborts one of two transactions that would otherwise commit a write skew.
+    DummyWrite {
+        /// The table of the rows.
+        table: String,
+        /// Which of its rows are written.
+        rows: WrittenRows,
+    },
     /// A statement locks its rows in a fixed order.
     Order {
         /// The column to sort by.
@@ -190,6 +202,18 @@ pub enum Change {
         #[serde(skip)]
         changes_schema: bool,
     },
+}
+
+/// The rows that a [dummy write](Change::DummyWrite) writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WrittenRows {
+    /// The row to which all the checked rows belong, such as the `team` row for `WHERE team_id = 7`.
+    Parent,
+    /// The rows that the check reads, one of which the other transaction updates or deletes.
+    Checked,
+    /// A row that the transactions read whichever values they work on, such as a row of settings.
+    Fixed,
 }
 
 impl Change {
@@ -499,6 +523,8 @@ impl Fixes {
                     .and_then(|other| other.snapshot_level);
                 advice.details.extend(level.map(words::snapshot_warning));
             }
+            let alternative = self.alternative.as_ref();
+            advice.details.extend(alternative.map(Fix::as_alternative));
             return Some(advice);
         }
         let obstacle = self.obstacle().map(|text| format!(": {text}"));

@@ -252,6 +252,8 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
             )
         }
         Change::ParentLock { .. } => spelling.lock_code(false).to_owned(),
+        // An ORM may send nothing when it saves an unchanged object.
+        Change::DummyWrite { .. } => is_in_full.then(|| "send the UPDATE as raw SQL".to_owned())?,
         Change::SubqueryLock { .. } => return None,
         Change::Order { column } => spelling
             .order

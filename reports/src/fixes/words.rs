@@ -5,7 +5,8 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{ErrorClass, Isolation};
 
 use super::{
-    Advice, Change, Fix, Fixes, Need, Objection, Orm, Sender, Unchecked, migration, spelling,
+    Advice, Change, Fix, Fixes, Need, Objection, Orm, Sender, Unchecked, WrittenRows, migration,
+    spelling,
 };
 use crate::layout::pluralize;
 use crate::shorten::{one_line, shorten};
@@ -29,6 +30,27 @@ pub(super) fn snapshot_warning(level: Isolation) -> String {
         "An advisory lock or a lock on a parent row that the transaction takes helps only together with \
          READ COMMITTED. At {}, waiting for it does not refresh the transaction's snapshot.",
         level.name().to_uppercase()
+    )
+}
+
+/// Says what a dummy write does, and what it relies on that its trial cannot show for other data.
+fn dummy_write_hint(rows: WrittenRows) -> String {
+    let condition = match rows {
+        WrittenRows::Parent => {
+            "Every transaction that changes the checked rows must write their parent row too."
+        }
+        WrittenRows::Checked => {
+            "Give it the same values as the check. It protects the rows that already match, and does \
+             not keep others from being added."
+        }
+        WrittenRows::Fixed => {
+            "The row must exist, and every transaction that changes the checked rows must write this \
+             same row, whichever values it works on."
+        }
+    };
+    format!(
+        "This write changes no value. It makes the transactions conflict, so that they can stay at \
+         REPEATABLE READ. {condition}"
     )
 }
 
@@ -80,6 +102,10 @@ impl Change {
             Change::RangeLock { .. } => "lock the range that is checked".to_owned(),
             Change::BeginImmediate { .. } => "use BEGIN IMMEDIATE".to_owned(),
             Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
+            Change::DummyWrite { table, rows } => match rows {
+                WrittenRows::Checked => format!("write the checked rows of `{table}`"),
+                WrittenRows::Parent | WrittenRows::Fixed => format!("write the row of `{table}`"),
+            },
             Change::Order { .. } => "lock the rows in one order".to_owned(),
             Change::UniqueIndex { .. } => "add a unique index".to_owned(),
             Change::Isolation {
@@ -128,7 +154,9 @@ impl Fix {
                 format!("send BEGIN IMMEDIATE before {place}")
             }
             Change::BeginImmediate { .. } => format!("send BEGIN IMMEDIATE in place of {place}"),
-            Change::ParentLock { .. } => format!("{} before {place}", self.change.summary()),
+            Change::ParentLock { .. } | Change::DummyWrite { .. } => {
+                format!("{} before {place}", self.change.summary())
+            }
             Change::Order { column } => format!("add ORDER BY {column} to {place}"),
             Change::Isolation {
                 changes_default: false,
@@ -163,6 +191,11 @@ impl Fix {
             };
         }
         text
+    }
+
+    /// Describes the fix in one sentence, as the [alternative](Fixes::alternative) to another.
+    pub(super) fn as_alternative(&self) -> String {
+        format!("Also checked, as an alternative: {}.", self.instruction())
     }
 
     fn evidence(&self) -> String {
@@ -204,7 +237,10 @@ impl Fix {
     pub fn advice(&self, orms: &[Orm]) -> Advice {
         let mut details = match &self.change {
             Change::UniqueIndex { sql, .. } => vec![sql.clone()],
-            Change::ParentLock { .. } | Change::Order { .. } | Change::Isolation { .. } => self
+            Change::ParentLock { .. }
+            | Change::DummyWrite { .. }
+            | Change::Order { .. }
+            | Change::Isolation { .. } => self
                 .statements
                 .iter()
                 .filter_map(|s| s.before.as_ref().or(s.new_sql.as_ref()))
@@ -215,6 +251,9 @@ impl Fix {
             _ => Vec::new(),
         };
         details.dedup();
+        if let Change::DummyWrite { rows, .. } = self.change {
+            details.push(dummy_write_hint(rows));
+        }
         let is_level = matches!(self.change, Change::Isolation { .. });
         if is_level && self.statements.iter().any(|s| s.sender.step.is_none()) {
             details.push(OWN_LEVEL_HINT.to_owned());

@@ -1,5 +1,7 @@
 //! Tests the checked fixes. Each test writes its fix into the text of the scenario, and checks that again.
 
+mod dummy_write;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -4,7 +4,9 @@
 //! Searching again with a fix shows only that it works for the values and users of this one case.
 //! Locking an unrelated row that both requests happen to share would pass too. A lock is therefore
 //! derived only for a row that the check's `WHERE` condition identifies, and a unique index only if
-//! it covers that whole condition.
+//! it covers that whole condition. `dummy_write` has the corresponding rules for a write skew.
+
+mod dummy_write;
 
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use rowlock_reports::blame::has_check;
 use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 
-use super::edit::{Action, Candidate, Edit};
+use super::edit::{Action, Candidate, Edit, ParentRow};
 use super::history::{History, Sent};
 use super::index::{Evidence, unique_index};
 use super::keys::{Keys, column_of};
@@ -39,9 +41,26 @@ struct Span<'a> {
 }
 
 impl Span<'_> {
+    /// Returns whether the read and the write are one statement, or are in one transaction.
+    fn is_atomic(self) -> bool {
+        let Span { check, act, .. } = self;
+        check.event == act.event
+            || (check.transaction.is_some() && check.transaction == act.transaction)
+    }
+
     /// Returns whether another process has added a row that the read would have found.
     fn is_phantom(self) -> bool {
         self.interference == Some(ChangeKind::Insert)
+    }
+
+    /// Describes the row of `parent` whose `key` has the value that the read requires for `column`.
+    fn parent_row(self, parent: &Table, key: &str, column: String) -> ParentRow {
+        ParentRow {
+            table: quote(&parent.name, &self.check.statement),
+            key: quote(key, &self.check.statement),
+            searched: Arc::clone(&self.table.name),
+            column,
+        }
     }
 
     /// Returns whether the rows that went stale are ones that the read has returned.
@@ -104,6 +123,7 @@ impl<'a> Deriver<'a> {
             all.extend(lock(Self::lock_parent));
             all.extend(lock(Self::lock_first_query));
             all.extend(lock(Self::lock_range));
+            all.extend(self.dummy_writes(&spans, &rivals));
         }
         let mut all = Vec::from_iter(all.into_iter().flatten().chain(levels));
         all.dedup();
@@ -467,12 +487,7 @@ impl<'a> Deriver<'a> {
         if parent.name != span.table.name && self.changes_rows_before(span) {
             return None;
         }
-        let action = Action::LockParent {
-            table: quote(&parent.name, &span.check.statement),
-            key: quote(key, &span.check.statement),
-            searched: Arc::clone(&span.table.name),
-            column,
-        };
+        let action = Action::LockParent(span.parent_row(parent, key, column));
         let change = Change::ParentLock {
             table: parent.name.to_string(),
             key: key.to_string(),
@@ -620,18 +635,11 @@ impl<'a> Deriver<'a> {
         let values = results
             .flat_map(|result| result.rows.iter())
             .flat_map(|row| row.iter());
-        let lines = self
-            .history
-            .stack(check)
-            .iter()
-            .flat_map(|frame| &frame.excerpt);
-        let lines = lines.map(|(_, line)| format!("{line}\n"));
-        let script = check.site.step.as_ref().map(|_| check.site.sql.to_string());
         let evidence = Evidence {
             references: columns.filter_map(reference).collect(),
             results: values.map(ToString::to_string).collect(),
             input: self.input,
-            source: lines.chain(script).collect(),
+            source: self.history.source(check),
         };
         unique_index(&check.statement, check.args, table, &evidence).map(Candidate::of)
     }
@@ -643,13 +651,9 @@ impl<'a> Deriver<'a> {
     /// Each level is tried first where the blamed statements get theirs, and then everywhere, because
     /// PostgreSQL's SERIALIZABLE protects a transaction only from others at that level.
     fn levels(&self, spans: &[Span<'a>]) -> Vec<Candidate> {
-        let is_atomic = |Span { check, act, .. }: &Span<'_>| {
-            check.event == act.event
-                || (check.transaction.is_some() && check.transaction == act.transaction)
-        };
         let applies = self.is_whole_program
             && self.case.database != Dialect::Sqlite
-            && spans.iter().all(is_atomic)
+            && spans.iter().all(|span| span.is_atomic())
             && self.history.may_have_overlap(self.case)
             && !self.may_involve_schema_change(spans);
         if !applies {
