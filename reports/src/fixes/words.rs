@@ -37,7 +37,7 @@ pub(super) fn snapshot_warning(level: Isolation) -> String {
 fn dummy_write_hint(rows: WrittenRows) -> String {
     let condition = match rows {
         WrittenRows::Parent => {
-            "Every transaction that changes the checked rows must write their parent row too."
+            "The row must exist, and every transaction that changes the checked rows must write it too."
         }
         WrittenRows::Checked => {
             "Give it the same values as the check. It protects the rows that already match, and does \

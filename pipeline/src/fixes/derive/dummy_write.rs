@@ -90,17 +90,19 @@ impl<'a> Deriver<'a> {
     }
 
     /// Writes the [parent](Self::parent) of the checked rows, which also covers rows that do not exist
-    /// yet. The parent must exist, so either a foreign key must refer to it, or the process must read it.
+    /// yet. A name alone does not show that the parent exists in all data, so either a foreign key must
+    /// refer to it, or one of the processes must read or write it by its key.
     fn write_parent(&self, span: Span<'a>) -> Option<(Change, Edit)> {
-        let Span {
-            check, act, table, ..
-        } = span;
+        let Span { check, table, .. } = span;
         let (parent, key, column) = self.parent(span)?;
         let is_checked_row = parent.name == table.name && fold(key) == column;
         let wanted = check.required_value(&table.name, &column)?;
-        let mut earlier = self.history.before(act);
-        let exists = self.keys.are_parents_declared()
-            || earlier.any(|sent| self.fetches_row(sent, parent, key, &wanted));
+        let uses_parent = |sent: &Sent<'_>| {
+            sent.required_value(&parent.name, &fold(key)).as_ref() == Some(&wanted)
+                || self.fetches_row(sent, parent, key, &wanted)
+        };
+        let exists =
+            self.keys.are_parents_declared() || self.history.statements.iter().any(uses_parent);
         if is_checked_row || !exists || self.changes_rows_before(span) {
             return None;
         }

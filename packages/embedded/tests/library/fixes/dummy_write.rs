@@ -121,6 +121,17 @@ fn the_link_node_of_lnd_is_written_by_the_opener_alone() {
 }
 
 #[test]
+fn a_parent_without_a_foreign_key_is_written_if_the_other_process_uses_it() {
+    let text = include_str!("../../../../../scenarios/skew/c08-evaluate-against-commit.toml");
+    let fixes = fixes_of(text);
+    let expected = "UPDATE session SET body = body WHERE id = 1";
+    assert_eq!(
+        fixes.found[0].statements[0].before.as_deref(),
+        Some(expected)
+    );
+}
+
+#[test]
 fn rows_that_an_update_can_make_match_are_written_too() {
     // Writing only the doctors on call would pass here, but not in a ward that has none.
     let join = Skew {
