@@ -110,6 +110,10 @@
 //! real server, if you have the `rowlock` command. With the feature `html`, the message also names an
 //! HTML report that shows the rows and locks at each step.
 //!
+//! To learn more without editing the test, put options into the variable `ROWLOCK_OPTIONS`. `-v` shows
+//! every step, `--html FILE` chooses the place of the HTML report, and `--confirm`, which needs the
+//! feature `live`, also runs the counterexample on a real server.
+//!
 //! # Confirming on a real server
 //!
 //! With the feature `live`, `Confirm::assert_confirmed` takes the place of `assert_violated`. It
@@ -252,6 +256,7 @@ mod output;
 mod plans;
 mod schedule;
 mod setup;
+mod test_options;
 mod threads;
 mod verify;
 
@@ -340,6 +345,11 @@ pub mod internals {
         #[cfg(feature = "html")]
         pub use crate::output::write_html_report;
         pub use crate::output::{file, write_markup, write_schedule};
+    }
+
+    /// The variable `ROWLOCK_OPTIONS`.
+    pub mod test_options {
+        pub use crate::test_options::{HtmlFiles, VARIABLE, words};
     }
 
     /// The confirmation of counterexamples on real servers.

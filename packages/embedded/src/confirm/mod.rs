@@ -104,7 +104,11 @@ impl Confirm for Explorer {
     }
 }
 
-fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationReport, ConfirmError> {
+/// Runs the counterexample of the only case of `scenario` on a real server.
+pub(crate) fn rerun(
+    scenario: &Scenario,
+    violation: &Violation,
+) -> Result<ConfirmationReport, ConfirmError> {
     let selected = SelectedCase::new(scenario, &scenario.cases[0]);
     let case = selected.case;
     let property = &violation.property;

@@ -5,16 +5,18 @@ use rowlock_reports::html::{self, Report, Run};
 use rowlock_reports::status::Status;
 use rowlock_scenarios::schedule::ScheduleFile;
 
-use super::{TestName, schedule_directory};
+use super::{Options, TestName, schedule_directory};
 use crate::output::write_html_report;
+use crate::test_options::{HtmlFiles, VARIABLE};
 
-/// Writes the HTML report of a failure next to its schedule file, and returns the line that names
-/// it.
+/// Writes the HTML report of a failure next to its schedule file, or where the options say, and
+/// returns the line that names it.
 pub(super) fn html_report(
     file: &ScheduleFile,
     violation: &Violation,
     exploration: Option<&Exploration>,
     test: &TestName,
+    options: &Options,
 ) -> String {
     let schedule = match schedule_directory() {
         Ok(directory) => directory.join(test.file_name()),
@@ -43,13 +45,25 @@ pub(super) fn html_report(
         }],
         ..html::Case::default()
     };
-    let path = schedule.with_extension("html");
+    let chosen = options.html.as_ref();
+    let files = match chosen
+        .map(|it| HtmlFiles::new(it, &test.stem()))
+        .transpose()
+    {
+        Ok(files) => files,
+        Err(problem) => return format!("{VARIABLE}: {problem}\n"),
+    };
+    let default = schedule.with_extension("html");
+    let path = files.as_ref().map_or(&*default, |files| &files.own);
+    let shared = files.as_ref().and_then(|files| files.shared(false));
     let report = Report {
         cases: vec![case],
         scan: None,
     };
-    match write_html_report(&path, &report) {
-        Ok(()) => format!("HTML report: {}\n", path.display()),
-        Err(error) => format!("could not write {}: {error}\n", path.display()),
+    for path in [path].into_iter().chain(shared) {
+        if let Err(error) = write_html_report(path, &report) {
+            return format!("could not write {}: {error}\n", path.display());
+        }
     }
+    format!("HTML report: {}\n", path.display())
 }

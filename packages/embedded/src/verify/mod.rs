@@ -3,6 +3,7 @@
 
 #[cfg(feature = "html")]
 mod html;
+mod options;
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -21,8 +22,10 @@ use rowlock_scenarios::{Scenario, Source};
 
 use crate::output::{file, write_schedule};
 use crate::schedule::schedule_file;
+use crate::test_options::VARIABLE as OPTIONS_VARIABLE;
 #[cfg(feature = "html")]
 use html::html_report;
+use options::{Options, SUPPORTED};
 
 /// The environment variable that names a schedule file. The test that wrote the file replays it
 /// instead of exploring.
@@ -88,36 +91,30 @@ impl Verify for Explorer {
         let explorer = self.or_default_guarantees();
         let test = TestName::current();
         let metadata = ScheduleMetadata::new(&explorer, &test);
+        let options = Options::from_environment();
         if let Some(file) = replay_file(&test) {
-            return replay(explorer.record_traces(), &file, &test);
+            return replay(explorer.record_traces(), &file, &metadata, &test, &options);
         }
         let explorer = with_default_plan_mode(explorer).locate_calls(rust_frame);
-        let exploration = match explorer.record_traces().run() {
-            Ok(exploration) => exploration,
-            Err(error) => fail(&format!("could not run the exploration: {error}")),
-        };
+        let exploration = run(explorer.record_traces());
         match &exploration.verdict {
             Verdict::Holds => {
-                println!("{}", sanitized(&exploration.to_string()));
+                if options == Options::default() {
+                    println!("{}", sanitized(&exploration.to_string()));
+                } else {
+                    test.show(&exploration.to_string());
+                }
                 metadata.print_plan_findings(&exploration.plans, &test);
                 exploration
             }
             Verdict::Violated(violation) | Verdict::Review(violation) => {
-                let dialect = metadata.file(violation).database;
-                redact::remember(|secrets| secrets.add_violation(violation, dialect));
-                let notes = exploration.notes.iter();
-                let notes: String = notes
-                    .map(|note| ["note: ", &note.to_string(), "\n"].concat())
-                    .collect();
-                let report = html_report(
-                    &metadata.file(violation),
-                    violation,
-                    Some(&exploration),
-                    &test,
-                );
-                let message = metadata.failure_message(violation, &test);
+                let report = metadata.report(violation, &exploration, &test, &options);
                 let advice = review_advice(violation);
-                fail(&format!("{message}{notes}{advice}{report}"))
+                let test = &test.0;
+                fail(&format!(
+                    "{report}{advice}To examine the run without an edit, add options ({SUPPORTED}):\n    \
+                     {OPTIONS_VARIABLE}=-v cargo test {test}\n"
+                ))
             }
             _ => fail(&format!("the result is inconclusive: {exploration}")),
         }
@@ -154,10 +151,27 @@ impl Verify for Explorer {
     }
 }
 
-/// Explores without recording traces.
+/// Explores for an assertion that expects a counterexample. Its trace is recorded and its report is
+/// printed only if the user has added options.
 #[track_caller]
 pub(crate) fn explore(explorer: Explorer) -> Exploration {
-    match with_default_plan_mode(explorer.or_default_guarantees()).run() {
+    let explorer = with_default_plan_mode(explorer.or_default_guarantees());
+    let options = Options::from_environment();
+    if options == Options::default() {
+        return run(explorer);
+    }
+    let test = TestName::current();
+    let metadata = ScheduleMetadata::new(&explorer, &test);
+    let exploration = run(explorer.locate_calls(rust_frame).record_traces());
+    if let Some(violation) = exploration.verdict.violation() {
+        test.show(&metadata.report(violation, &exploration, &test, &options));
+    }
+    exploration
+}
+
+#[track_caller]
+fn run(explorer: Explorer) -> Exploration {
+    match explorer.run() {
         Ok(exploration) => exploration,
         Err(error) => fail(&format!("could not run the exploration: {error}")),
     }
@@ -202,8 +216,18 @@ impl TestName {
         TestName(thread.name().unwrap_or("main").to_owned())
     }
 
+    /// Shows `text` even if the test passes, which `eprintln!` would not.
+    fn show(&self, text: &str) {
+        let _ = writeln!(io::stderr(), "{}: {}", self.0, sanitized(text));
+    }
+
     /// Returns the name of the test's schedule file.
     fn file_name(&self) -> String {
+        format!("{}.schedule", self.stem())
+    }
+
+    /// Returns the name of the test as a part of a file name.
+    fn stem(&self) -> String {
         let safe = |c: char| {
             if c.is_ascii_alphanumeric() || c == '_' {
                 c
@@ -211,8 +235,7 @@ impl TestName {
                 '-'
             }
         };
-        let name: String = self.0.replace("::", "-").chars().map(safe).collect();
-        format!("{name}.schedule")
+        self.0.replace("::", "-").chars().map(safe).collect()
     }
 }
 
@@ -238,13 +261,49 @@ impl ScheduleMetadata {
         });
         let lines = plans::findings(coverage, &files.collect::<Vec<_>>(), &Palette::plain());
         if !lines.is_empty() {
-            // Unlike `eprintln!`, this is not captured, so a passing test still shows it.
-            let _ = writeln!(io::stderr(), "{}: {}", test.0, sanitized(&lines.join("\n")));
+            test.show(&lines.join("\n"));
         }
     }
 
-    /// Saves the schedule file and returns the panic message, which refers to it.
-    fn failure_message(&self, violation: &Violation, test: &TestName) -> String {
+    /// Saves the files of a counterexample, and returns its report, which refers to them.
+    fn report(
+        &self,
+        violation: &Violation,
+        exploration: &Exploration,
+        test: &TestName,
+        options: &Options,
+    ) -> String {
+        let file = self.file(violation);
+        redact::remember(|secrets| secrets.add_violation(violation, file.database));
+        let mut report = self.failure_message(violation, test, options);
+        for note in &exploration.notes {
+            report += &format!("note: {note}\n");
+        }
+        report += &self.confirmation(violation, options);
+        report + &html_report(&file, violation, Some(exploration), test, options)
+    }
+
+    /// Runs the counterexample on a real server if the options ask for it, and returns the answer as
+    /// a line.
+    #[cfg(feature = "live")]
+    fn confirmation(&self, violation: &Violation, options: &Options) -> String {
+        if !options.confirms {
+            return String::new();
+        }
+        match crate::confirm::rerun(&self.0, violation) {
+            Ok(report) => format!("{}\n", report.message()),
+            Err(error) => format!("could not confirm the counterexample: {error}\n"),
+        }
+    }
+
+    /// Without the feature `live`, the options cannot ask for a confirmation.
+    #[cfg(not(feature = "live"))]
+    fn confirmation(&self, _: &Violation, _: &Options) -> String {
+        String::new()
+    }
+
+    /// Saves the schedule file, and returns the counterexample with the commands that replay it.
+    fn failure_message(&self, violation: &Violation, test: &TestName, options: &Options) -> String {
         let file = self.file(violation);
         let replay = match save(&file, test) {
             Ok(path) => format!(
@@ -263,7 +322,7 @@ impl ScheduleMetadata {
             violation,
             &replay,
             FULL_ACCOUNT,
-            &render_options(),
+            &render_options(options),
         );
         format!("\n{text}")
     }
@@ -271,15 +330,21 @@ impl ScheduleMetadata {
 
 /// Without the feature `html`, there is no report for the message to name.
 #[cfg(not(feature = "html"))]
-fn html_report(_: &ScheduleFile, _: &Violation, _: Option<&Exploration>, _: &TestName) -> String {
+fn html_report(
+    _: &ScheduleFile,
+    _: &Violation,
+    _: Option<&Exploration>,
+    _: &TestName,
+    _: &Options,
+) -> String {
     String::new()
 }
 
-fn render_options() -> RenderOptions {
+fn render_options(options: &Options) -> RenderOptions {
     RenderOptions {
         width: WIDTH,
         palette: Palette::plain(),
-        verbose: false,
+        verbose: options.is_verbose,
     }
 }
 
@@ -329,7 +394,13 @@ fn replay_file(test: &TestName) -> Option<ScheduleFile> {
 }
 
 /// Runs the code under test along a single schedule.
-fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Exploration {
+fn replay(
+    explorer: Explorer,
+    file: &ScheduleFile,
+    metadata: &ScheduleMetadata,
+    test: &TestName,
+    options: &Options,
+) -> Exploration {
     let scope = explorer.scope();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,
@@ -338,7 +409,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
              schedule was saved, unset {REPLAY_VARIABLE} to run the full search again."
         )),
     };
-    let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
+    let timeline = terminal::timeline(&replayed.schedule, &[], &render_options(options));
     let Some(violation) = replayed.into_violation() else {
         println!(
             "{}\nthe schedule no longer violates any property",
@@ -352,10 +423,11 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
         &file.database.to_string(),
         &violation,
         "",
-        &render_options(),
+        &render_options(options),
     );
     fail(&format!(
-        "\n{text}{}",
-        html_report(file, &violation, None, test)
+        "\n{text}{}{}",
+        metadata.confirmation(&violation, options),
+        html_report(file, &violation, None, test, options)
     ));
 }

@@ -229,6 +229,31 @@ fn written_schedule_is_replayed() {
 }
 
 #[test]
+fn a_variable_adds_options_to_an_assertion() {
+    let run = |test: &str, options: &str| {
+        let program = std::env::current_exe().expect("the test executable has a path");
+        let mut command = std::process::Command::new(program);
+        command.args([test, "--exact", "--include-ignored"]);
+        let output = command.env("ROWLOCK_OPTIONS", options).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    let brief = run("only_when_called", "");
+    assert!(brief.contains("shows all 4 steps"), "{brief}");
+    assert!(brief.contains("ROWLOCK_OPTIONS=-v cargo test"), "{brief}");
+
+    let directory = tempfile::tempdir().unwrap();
+    let page = directory.path().join("run.html");
+    let options = format!("-v --html '{}'", page.display());
+    let full = run("only_when_called", &options);
+    assert!(!full.contains("shows all 4 steps"), "{full}");
+    assert!(full.contains("/run-only_when_called.html\n"), "{full}");
+    assert!(page.exists());
+
+    let refused = run("fixed_version_holds", "--seed 2");
+    assert!(refused.contains("ROWLOCK_OPTIONS: unexpected"), "{refused}");
+}
+
+#[test]
 #[ignore = "fails on purpose; run in a child process by another test"]
 fn only_when_called() {
     broken().assert_holds();
