@@ -105,7 +105,7 @@ pub(crate) enum TryFixes {
 /// The version, and the revision of the keys, options and variables that the crate `rowlock` relies on.
 /// Raise the revision, here and in `packages/rowlock/src/command.rs`, when an older command would misunderstand
 /// the crate.
-const RUST_INTERFACE: &str = concat!("rust/", env!("CARGO_PKG_VERSION"), "/3");
+const RUST_INTERFACE: &str = concat!("rust/", env!("CARGO_PKG_VERSION"), "/4");
 
 /// The values of `--caller`: the packages that run the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -299,6 +299,31 @@ pub(crate) struct CheckOptions {
     #[arg(long, hide = true, value_name = "NAME")]
     #[serde(skip)]
     pub(crate) test_name: Option<String>,
+    /// Source file of the test. With --test-id, it identifies the saved orders of a renamed check
+    #[arg(long, hide = true, value_name = "FILE", requires = "test_id")]
+    #[serde(skip)]
+    pub(crate) test_file: Option<String>,
+    /// Name that distinguishes this check among those in the source file of the test
+    #[arg(long, hide = true, value_name = "NAME", requires = "test_file")]
+    #[serde(skip)]
+    pub(crate) test_id: Option<String>,
+    /// Shell command that runs the test again, for advice
+    #[arg(long, hide = true, value_name = "COMMAND")]
+    #[serde(skip)]
+    pub(crate) test_command: Option<String>,
+    /// Whether `ROWLOCK_OPTIONS` has added to the options of a test.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) has_added_options: bool,
+    /// Whether `ROWLOCK_OPTIONS` has changed an option that the search depends on, such as `--on`. The
+    /// check then says nothing about the regression file of the test as it is written.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) has_altered_search: bool,
+    /// The value of `--html` in `ROWLOCK_OPTIONS`.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) added_html: Option<PathBuf>,
     /// Passing result that the test asserts. A violation is then kept as a regression file
     #[arg(long, hide = true, requires = "test_name")]
     #[serde(skip)]

@@ -10,9 +10,10 @@ use rowlock_pipeline::live::{Target as LiveTarget, newest_tested_before, resolve
 use rowlock_pipeline::replay::Target;
 use rowlock_pipeline::report::HtmlReport;
 use rowlock_pipeline::report::policy::{FailOn, Policy};
+use rowlock_pipeline::run::test_options::HtmlFiles;
 use rowlock_pipeline::run::{
     CheckOptions, ExploreOptions, Failure, Origin, ProgramLimits, RealServer, ReplayHints,
-    SearchMode, TestCheck,
+    SearchMode, TestCheck, TestPlace,
 };
 use rowlock_pipeline::settings::Settings;
 use rowlock_pipeline::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Threads};
@@ -31,6 +32,11 @@ pub(crate) struct Check {
     /// Whether JSON output includes each counterexample as text.
     pub(crate) draw: bool,
     pub(crate) report: args::Report<args::CheckFormat>,
+    /// The files for the `--html` in `ROWLOCK_OPTIONS`.
+    pub(crate) added_html: Option<HtmlFiles>,
+    /// The shell command that renews the regression file of the test, if this check can tell whether
+    /// that file still applies.
+    pub(crate) renewing_command: Option<String>,
     /// The file of the baseline, which need not exist.
     pub(crate) baseline: PathBuf,
 }
@@ -64,6 +70,19 @@ impl args::Findings {
     }
 }
 
+impl args::CheckOptions {
+    /// Describes this check if a test makes it.
+    fn test_check(&self) -> Option<TestCheck> {
+        let project = self.findings.directory();
+        let mut test = TestCheck::new(self.test_name.as_ref()?, project, self.expects.is_some());
+        if let Some((file, key)) = self.test_file.as_ref().zip(self.test_id.as_ref()) {
+            test.set_place(TestPlace::new(file, key, project));
+        }
+        test.may_save = !self.has_altered_search;
+        Some(test)
+    }
+}
+
 fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
     let mut limits = ProgramLimits {
         repeats: args.program_repeats,
@@ -85,11 +104,15 @@ impl Check {
         allow_programs: bool,
     ) -> Result<Check, Failure> {
         let project = args.findings.directory().to_owned();
-        let test = args
-            .test_name
-            .as_ref()
-            .map(|name| TestCheck::new(name, &project, args.expects.is_some()));
+        let test = args.test_check();
+        let added_html = args.added_html.as_ref().zip(test.as_ref());
+        let added_html = added_html.map(|(file, test)| HtmlFiles::new(file, test.stem()));
+        let added_html = added_html.transpose().map_err(Failure::Usage)?;
         let mut check = Check::from_args(args, allow_programs)?;
+        if let Some(files) = added_html.as_ref().filter(|_| check.report.html.is_none()) {
+            check.options.html = HtmlReport::new(Some(files.own.clone()));
+        }
+        check.added_html = added_html;
         let arguments = std::env::args_os().skip(1);
         check.options.arguments =
             Vec::from_iter(arguments.map(|a| a.to_string_lossy().into_owned()));
@@ -128,6 +151,9 @@ impl Check {
             budget: args.budget,
             series: args.only_series,
             allow_programs,
+            // These packages ask for a report of every check, and keep only that of a failed test.
+            discards_report_of_pass: args.added_html.is_none()
+                && matches!(args.caller, Some(args::Caller::Python | args::Caller::Node)),
             debugging: rowlock_pipeline::run::Debugging::from_environment(),
             reductions: parse_reductions(&args.reduce)?,
             search: search_mode(&args, seed),
@@ -179,6 +205,8 @@ impl Check {
             seed,
             draw: args.test_name.is_some(),
             report: args.report,
+            added_html: None,
+            renewing_command: args.test_command.filter(|_| !args.has_altered_search),
             baseline,
         })
     }

@@ -13,7 +13,7 @@ use rowlock_pipeline::sanitize;
 
 use crate::args::TUNING;
 use crate::command::Args;
-use crate::{output, tips};
+use crate::{output, test_options, tips};
 
 /// The heading of each section and its commands. A command that is not named here is listed in the
 /// section that has no names, so that it cannot be missing from the help.
@@ -49,7 +49,9 @@ pub(crate) fn parse_args() -> Args {
     let mut command = command.help_template(template);
     let matches = command.try_get_matches_from_mut(std::env::args_os());
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
-    args.unwrap_or_else(|error| output::exit_with(&tips::improve(error, &command, &words)))
+    let args = args.map_err(|error| tips::improve(error, &command, &words));
+    args.and_then(|args| test_options::add_to(args, || ignore_empty_variables(definitions())))
+        .unwrap_or_else(|error| output::exit_with(&error))
 }
 
 /// Returns the commands and their options, in the order in which the help lists the options.

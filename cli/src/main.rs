@@ -19,15 +19,18 @@ mod interrupt;
 mod output;
 mod progress;
 mod selection;
+mod test_options;
 mod tips;
 
 fn main() -> ExitCode {
-    let args = help::parse_args();
+    let mut args = help::parse_args();
     let output = output::Output::new(&args.global);
     if args.global.allow_outside_files {
         rowlock_pipeline::run::allow_outside_files();
     }
     let has_verdict = args.command.is_pass_fail();
+    let options = args.command.check_options();
+    let has_added_options = options.is_some_and(|options| options.has_added_options);
     let words = std::env::args_os().skip(1);
     let words: Vec<_> = words
         .map(|word| shell_word(&word.to_string_lossy()))
@@ -47,6 +50,9 @@ fn main() -> ExitCode {
             exit::Exit::from(&failure).code()
         }
     };
+    if has_added_options && code == exit::Exit::Usage.code() {
+        output.error_line("note: this check also has the options in ROWLOCK_OPTIONS");
+    }
     if code != ExitCode::SUCCESS && rowlock_pipeline::live::sandbox_has_denied() {
         output.error_line(
             "note: the server denied a privilege. SQL runs in a sandbox, without a superuser's \

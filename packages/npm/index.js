@@ -1,14 +1,13 @@
 // Runs `rowlock run --format json` and reads its result. index.d.ts documents the functions.
 "use strict";
 
-const { executionAsyncResource } = require("node:async_hooks");
 const { spawn } = require("node:child_process");
-const { createHash } = require("node:crypto");
 const fs = require("node:fs");
 const os = require("node:os");
 const path = require("node:path");
 const { fileURLToPath } = require("node:url");
 const { findBinary } = require("./binary.js");
+const { checkName, placeOfNextCheck, shellWord, show, showAfterResults, testCommand } = require("./runner.js");
 
 // Passed, failed, inconclusive, and for review. The other exit codes mean that the check did not run.
 const VERDICT_EXIT_CODES = [0, 1, 3, 6];
@@ -120,7 +119,8 @@ function parseObjects(stdout) {
           "and one isolation level",
       );
     }
-    if (object.type === "notice") process.stderr.write(`rowlock: ${object.text.replace(CONTROL_CHARACTERS, "\ufffd")}\n`);
+    if (object.type === "notice") show(object.text.replace(CONTROL_CHARACTERS, "\ufffd"));
+    if (object.type === "reminder") showAfterResults(object.text.replace(CONTROL_CHARACTERS, "\ufffd"));
     objects[object.type] = object;
   }
   return objects;
@@ -142,50 +142,6 @@ function describe(found, counterexample) {
     ...(found.warnings ?? []).map(({ property }) => `warning: with another query plan, violated: ${property}`),
   ];
   return lines.filter(Boolean).join("\n");
-}
-
-const shellWord = (word) => (/^[\w./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
-
-/** Returns a regular expression that matches only `name`, quoted for the shell. */
-const namePattern = (name) => shellWord(`^${name.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&")}$`);
-
-/**
- * Returns the name of the running test of `node:test`, or of the outermost test around a subtest. The
- * runner reveals the test only before the test has awaited anything. Later, the result is `undefined`.
- */
-function nodeTestName() {
-  let name;
-  // The root has no parent, and suites and hooks have other classes.
-  for (let test = executionAsyncResource(); test.constructor?.name === "Test" && test.parent; test = test.parent) {
-    name = test.name;
-  }
-  return name;
-}
-
-/** Returns the command that runs the current test again, or more tests if the runner does not reveal it. */
-function testCommand() {
-  if (process.env.VITEST) return "npx vitest run";
-  if (process.env.JEST_WORKER_ID) return "npx jest";
-  const script = process.argv[1];
-  if (!script || script.includes("node_modules")) return "npm test";
-  const name = nodeTestName();
-  // As in the Python package, a name that may contain a password is not repeated.
-  const filter = name && !/:\/\/|password=/i.test(name) && `--test-name-pattern=${namePattern(name)}`;
-  const words = ["node", process.env.NODE_TEST_CONTEXT && "--test", filter, shellWord(path.relative(".", script))];
-  return words.filter(Boolean).join(" ");
-}
-
-/**
- * Returns a name for a check that is the same in every run and in every copy of the project. Test
- * runners have no common way to name the current test, so the name is a digest of what is checked.
- */
-function checkName(program, cwd, words) {
-  const subject = words.filter((word) => !/^--(confirm$|budget=|max-time=|seed=|expects=)/.test(word));
-  const text = [cwd, ...subject, ...program].join("\n").replaceAll(process.execPath, "node").replaceAll(process.cwd(), ".");
-  // `mkdtemp` ends the name of a directory with six random characters.
-  const parts = text.split(os.tmpdir() + path.sep);
-  const stable = parts.map((part, at) => (at > 0 ? part.replace(/^([^/\n]*)\w{6}(?=[/\n]|$)/, "$1") : part)).join("");
-  return `check ${createHash("sha256").update(stable).digest("hex").slice(0, 8)}`;
 }
 
 function makeResult(objects, diagnostics, htmlReport, rerun) {
@@ -226,14 +182,13 @@ function summary({ verdict, kind, property }) {
   return name ? `${verdict}: ${name}` : verdict;
 }
 
-async function check({ command, cwd = process.cwd(), env, html, signal, ...others }) {
+async function runCheck({ command, cwd = process.cwd(), env, html, signal, ...others }) {
   if (!command?.length) throw new TypeError("there is nothing to check; give a command");
-  // This must precede the first `await`; see `nodeTestName`.
   const rerun = testCommand();
   const program = typeof command === "string" ? ["sh", "-c", command] : command;
   const words = Object.entries(others).flatMap(toArguments);
   cwd = filePath(cwd);
-  words.push(`--test-name=${checkName(program, cwd, words)}`);
+  words.push(`--test-name=${checkName(program, cwd, words)}`, `--test-command=${rerun}`, ...placeOfNextCheck(cwd));
   const temporary = html ? undefined : fs.mkdtempSync(path.join(os.tmpdir(), "rowlock-"));
   const report = html ? path.resolve(cwd, filePath(html)) : path.join(temporary, "report.html");
   let htmlReport;
@@ -252,10 +207,24 @@ async function check({ command, cwd = process.cwd(), env, html, signal, ...other
   }
 }
 
+/**
+ * Returns the result of a check that does not fail its test. Its report is shown if the check was only
+ * partial (`isPartial`), or if the user has added options in order to see more.
+ */
+function accept(result, { env }, isPartial = false) {
+  if (isPartial || { ...process.env, ...env }.ROWLOCK_OPTIONS?.trim()) show(result.report);
+  return result;
+}
+
+async function check(options) {
+  return accept(await runCheck(options), options);
+}
+
 // This throws a plain `Error`. For an `AssertionError`, Jest would also print its expected and
 // actual values, which are both `undefined`.
 function fail(problem, result) {
-  throw new Error(`${problem}\n\n${result.report}`);
+  const advice = "To examine this check without an edit, add options such as -v, --confirm or --html FILE:";
+  throw new Error(`${problem}\n\n${result.report}\n\n${advice}\n    ROWLOCK_OPTIONS=-v ${testCommand()}`);
 }
 
 function failToPass(expected, result) {
@@ -263,25 +232,23 @@ function failToPass(expected, result) {
   fail([problem, ADVICE[result.verdict]].filter(Boolean).join("\n"), result);
 }
 
-/** Like `check`, with a larger default budget and with further `words` for `rowlock run`. */
+/** Like `runCheck`, with a larger default budget and with further `words` for `rowlock run`. */
 function checkThoroughly({ budget, options = [], ...others }, ...words) {
   const all = [options, words].flat();
   if (!all.some((word) => /^--budget(=|$)/.test(word))) budget ??= ASSERTION_BUDGET;
-  return check({ ...others, budget, options: all });
+  return runCheck({ ...others, budget, options: all });
 }
 
 async function assertHolds(options) {
   const result = await checkThoroughly(options, "--expects=holds");
   if (!result.passes || result.verdict === "no-violation") failToPass("holds", result);
-  return result;
+  return accept(result, options);
 }
 
 async function assertNoViolation({ options = [], ...others }) {
-  const result = await check({ ...others, options: [options, "--expects=pass"].flat() });
+  const result = await runCheck({ ...others, options: [options, "--expects=pass"].flat() });
   if (!result.passes) failToPass("no violation", result);
-  // Some test runners hide what a test that passes has written to the `console`.
-  if (result.verdict === "no-violation") process.stderr.write(`rowlock: ${result.report}\n`);
-  return result;
+  return accept(result, others, result.verdict === "no-violation");
 }
 
 async function assertViolated(options, name) {
@@ -292,7 +259,7 @@ async function assertViolated(options, name) {
   if (![undefined, "confirmed", "reproduced"].includes(result.confirmation)) {
     fail("the real server did not confirm the violation", result);
   }
-  return result;
+  return accept(result, options);
 }
 
 async function assertReview(options, kind) {
@@ -303,7 +270,7 @@ async function assertReview(options, kind) {
   if (![undefined, "same result", "reproduced"].includes(result.confirmation)) {
     fail("the real server did not give the same result", result);
   }
-  return result;
+  return accept(result, options);
 }
 
 module.exports = { check, assertHolds, assertNoViolation, assertViolated, assertReview, RowlockError };

@@ -770,7 +770,7 @@ pub fn counterexample(report: &CaseReport, options: &crate::RenderOptions) -> Op
     let case = &report.case;
     let violation = report.violation()?;
     // This text appears in a failed test, where `-v` is an option of the test runner.
-    let full = "the report in HTML (--html)";
+    let full = "ROWLOCK_OPTIONS=-v";
     let mut body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, full, options);
     let further = report.result()?.further_findings().into_iter();
     let further = further.map(|text| detail::paragraph(&text, Style::new(), options) + "\n");

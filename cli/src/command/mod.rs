@@ -19,7 +19,7 @@ pub(crate) mod spec;
 
 use clap::{Parser, Subcommand};
 
-use crate::args::Global;
+use crate::args::{CheckOptions, Global};
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -69,6 +69,15 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    /// Returns the options of `check` or `run`, or `None` for another command.
+    pub(crate) fn check_options(&mut self) -> Option<&mut CheckOptions> {
+        match self {
+            Command::Check(args) => Some(&mut args.options),
+            Command::Run(args) => Some(&mut args.options),
+            _ => None,
+        }
+    }
+
     /// Returns whether the command's exit code is a pass or fail result for all its inputs.
     pub(crate) fn is_pass_fail(&self) -> bool {
         match self {

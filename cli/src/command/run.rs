@@ -165,7 +165,7 @@ pub(crate) struct Args {
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
     #[command(flatten)]
-    options: args::CheckOptions,
+    pub(super) options: args::CheckOptions,
 }
 
 /// Checks the program.
@@ -180,7 +180,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let options = &config.options;
     program.isolation.clone_from(&options.filter.isolations);
-    output.with_html(&options.html, config.is_human(), || {
+    check::with_html(&config, output, || {
         for database in databases {
             let setup = input::read_setup(&args.setup, &args.rows, database)?;
             program.databases.push((database, setup));

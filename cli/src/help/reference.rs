@@ -15,14 +15,14 @@ This page lists every command, option and environment variable. `rowlock COMMAND
 const VARIABLES_INTRODUCTION: &str = "\
 An option on the command line overrides its variable, and an empty variable counts as unset. The packages for Rust, Python and Node.js run the command, so its
 variables apply to their tests too. For example, `ROWLOCK_MAX_TIME=2min cargo test` limits every check in a test suite. The crate `rowlock-embedded` runs no
-command, and reads only `ROWLOCK_PLANS`, `ROWLOCK_REPLAY` and the variables for versions and real servers.
+command, and reads only `ROWLOCK_OPTIONS`, `ROWLOCK_PLANS`, `ROWLOCK_REPLAY` and the variables for versions and real servers.
 
 The variables that Rowlock sets for a program that it checks are in [the reference for programs](programs.md).
 ";
 
 /// The variables that clap does not know, because the libraries, the packages or the installer read them.
 /// Each entry has names that are separated by spaces, and their meaning in Markdown.
-const VARIABLES: [(&str, &str); 16] = [
+const VARIABLES: [(&str, &str); 17] = [
     (
         "ROWLOCK_PLANS",
         "The default of `--plans`. The key `plans` of a scenario file overrides it.",
@@ -66,6 +66,11 @@ const VARIABLES: [(&str, &str); 16] = [
         "ROWLOCK_SUPERVISOR",
         "With `off`, Rowlock does not control the clocks, threads and random numbers of programs, so no lease \
          or timeout expires. This also requires `ROWLOCK_UNCONFINED=1`.",
+    ),
+    (
+        "ROWLOCK_OPTIONS",
+        "Options that are added to every check of a Rust, Python or Node.js test, such as `-v --confirm`. See \
+         [examining a failed test](../failures.md#examining-a-failed-test).",
     ),
     (
         "ROWLOCK_DEBUG",

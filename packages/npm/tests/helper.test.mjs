@@ -26,7 +26,7 @@ test("a race fails assertHolds with the counterexample", async () => {
   const error = await assertHolds(claim).catch((error) => error);
   assert.match(error.message, /^expected holds, found violated: never/);
   assert.match(error.message, /--> drivers\/claim\.js:10\n[^]*UPDATE job.*\n.*\^\^\^ act: updates 1 row/);
-  const [, report] = error.message.match(/\nHTML report: (.*)$/);
+  const [, report] = error.message.match(/\nHTML report: (.*)\n/);
   assert.ok(existsSync(report));
   rmSync(dirname(report), { recursive: true });
 });
@@ -38,7 +38,7 @@ test("a failure is saved, tried first, and replayed", async () => {
   const withPath = (suffix) => [...claim.command, join(tmpdir(), `data-${suffix}`)];
   const { message } = await assertHolds({ ...options, command: withPath("aB3dE5") }).catch((error) => error);
   options.command = withPath("Zy9xW7");
-  assert.doesNotMatch(message, /-v shows/);
+  assert.doesNotMatch(message, / -v shows/);
   assert.match(message, / --test-name-pattern='\^a failure is saved, tried first, and replayed\$' \S*helper/);
   await assert.rejects(assertNoViolation(options), /its order still fails/);
   const [, file] = message.match(/\nreplay it: ROWLOCK_REPLAY='?(.*\.schedule)/);

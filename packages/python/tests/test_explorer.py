@@ -48,7 +48,7 @@ def test_a_failure_shows_the_report(rowlock, tmp_path):
     assert message.startswith("expected holds, found violated: an increment is lost\n")
     for part in ["read_then_write-2", "SELECT n FROM counter", "read 0", "^^^ act:"]:
         assert part in message
-    assert message.endswith(f"HTML report: {page}") and message.count("HTML report") == 1
+    assert f"\nHTML report: {page}\n" in message and message.count("HTML report") == 1
     for part in ["an increment is lost", "read_then_write-2", "read 0"]:
         assert part in page.read_text(encoding="utf-8")
 

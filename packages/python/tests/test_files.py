@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from rowlock import _files
-from rowlock._explorer import file_stem
+from rowlock._identity import file_stem
 
 
 def test_links_are_not_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,5 +16,5 @@ print(*sorted(set(sys.modules) - before))
 
 def test_loading_the_plugin_needs_no_recent_pytest_and_imports_nothing_else():
     imported = subprocess.check_output([sys.executable, "-c", LOAD], text=True)
-    own = ["rowlock", "rowlock._fork", "rowlock._options", "rowlock.pytest_plugin"]
-    assert imported.split() == own
+    own = ["_fork", "_options", "_summary", "pytest_plugin"]
+    assert imported.split() == ["rowlock", *(f"rowlock.{name}" for name in own)]

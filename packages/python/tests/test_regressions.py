@@ -8,7 +8,7 @@ import sys
 import psycopg
 import pytest
 
-from rowlock import Explorer, _explorer
+from rowlock import Explorer, _identity
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
 
@@ -22,7 +22,7 @@ def new_run(project, database, is_fixed):
             old = connection.execute("SELECT n FROM counter").fetchall()[0][0]
             connection.execute(f"UPDATE counter SET n = {'n' if is_fixed else old} + 1")
 
-    _explorer._checks_per_test.clear()
+    _identity._checks_per_test.clear()
     explorer = Explorer(project=project).on(database).faults("none").process(increment, count=2)
     explorer.setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
     return explorer.at_end("both count", "SELECT n FROM counter WHERE n <> 2")
@@ -43,10 +43,9 @@ def test_a_failure_is_tried_first_but_proves_nothing(database, tmp_path, monkeyp
             new_run(tmp_path, database, False).assert_holds()
     [file] = (tmp_path / "rowlock-regressions").iterdir()
     assert "counter" not in file.read_text()
-    fixed, notices = new_run(tmp_path, database, True), []
-    fixed._announce_notice = notices.append
+    fixed = new_run(tmp_path, database, True)
     assert "no longer fails" in fixed.assert_holds().report
-    assert any("no longer fails" in text for text in notices)
+    assert any("no longer fails" in text for _, text in request.node.user_properties)
 
     variable, *command = shlex.split(report.partition("replay it: ")[2].splitlines()[0])
     assert command == ["pytest", request.node.nodeid]

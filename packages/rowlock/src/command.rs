@@ -10,12 +10,12 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::locate;
-use crate::outcome::{Error, Outcome};
+use crate::outcome::{Error, Outcome, is_terminal_command};
+use crate::{harness, locate};
 
 /// The option that passes this crate's version and the revision of its interface to the `rowlock`
 /// command, which rejects any but its own. See `RUST_INTERFACE` in `cli/src/args.rs`.
-const INTERFACE: &str = concat!("--caller=rust/", env!("CARGO_PKG_VERSION"), "/3");
+const INTERFACE: &str = concat!("--caller=rust/", env!("CARGO_PKG_VERSION"), "/4");
 
 const OPTIONS: [&str; 4] = [
     "--allow-programs",
@@ -53,6 +53,12 @@ pub(crate) fn check(
     let stderr = String::from_utf8_lossy(&output.stderr);
     let objects = stdout.lines().filter_map(|line| line.parse().ok());
     let objects: Vec<Value> = objects.collect();
+    let reminders = objects.iter().filter(|object| object["type"] == "reminder");
+    for text in reminders.filter_map(|object| object["text"].as_str()) {
+        let test = harness::test_name().unwrap_or_else(|| "rowlock".to_owned());
+        let text = text.replace(is_terminal_command, " ");
+        harness::show_after_summary(format!("{test}: {text}"));
+    }
     let is_case = |object: &&Value| object["type"] == "case";
     if objects.iter().filter(is_case).count() > 1 {
         let message = "the options select several cases, but a check has one result; pass at most \

@@ -1,9 +1,7 @@
 //! The builder of a check, and its assertions.
 
 use std::backtrace::Backtrace;
-use std::cell::Cell;
 use std::ffi::OsStr;
-use std::io::Write;
 use std::panic::Location;
 use std::path::Path;
 use std::time::Duration;
@@ -11,6 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::harness::{self, test_name};
 use crate::outcome::{Error, Expectation, Outcome, Verdict};
 use crate::scenario::{Scenario, Table, Value};
 use crate::{Database, Function, Identity, command, process};
@@ -419,7 +418,8 @@ impl Explorer {
     }
 
     /// Passes further options to `rowlock check`, such as `["--max-time", "5min"]` or `["--verbose"]`.
-    /// `rowlock check --help` lists them.
+    /// `rowlock check --help` lists them. To add options for one run only, put them into the variable
+    /// `ROWLOCK_OPTIONS` instead.
     ///
     /// With `--update-baseline`, the check writes the baseline and then returns an error, because it
     /// has accepted all its findings.
@@ -441,7 +441,11 @@ impl Explorer {
     /// date, the setup has failed, or a property has invalid SQL.
     #[track_caller]
     pub fn check(&self) -> Result<Outcome, Error> {
-        self.check_expecting(None)
+        let outcome = self.check_expecting(None)?;
+        if harness::has_added_options() {
+            harness::show(&outcome);
+        }
+        Ok(outcome)
     }
 
     /// Returns the scenario with the budget that suits `expectation`.
@@ -468,10 +472,7 @@ impl Explorer {
         let mut options = self.options.clone();
         options.extend(self.server.iter().map(|server| format!("--on={server}")));
         options.extend(self.confirms.then(|| "--confirm".to_owned()));
-        options.push(format!(
-            "--test-name={}",
-            next_check_name(Location::caller())
-        ));
+        options.extend(harness::identify_next_check(Location::caller()));
         let expects_pass = matches!(
             expectation,
             Some(Expectation::Holds | Expectation::NoViolation)
@@ -548,10 +549,8 @@ impl Explorer {
             let advice = outcome.advice(self.scenario.first_label(), test_name().as_deref());
             panic!("{complaint}\n\n{outcome}\n{advice}");
         }
-        if outcome.verdict == Verdict::NoViolation {
-            let test = test_name().unwrap_or_else(|| "rowlock".to_owned());
-            // The test harness would discard the text of `eprintln!`, because the test passes.
-            let _ = writeln!(std::io::stderr(), "{test}: {outcome}");
+        if outcome.verdict == Verdict::NoViolation || harness::has_added_options() {
+            harness::show(&outcome);
         } else {
             println!("{outcome}");
         }
@@ -625,22 +624,6 @@ impl Explorer {
 /// Returns whether the code at `place`, which must be one of the callers, has line numbers.
 fn has_debug_information(place: &Location<'_>) -> bool {
     format!("{:#}", Backtrace::force_capture()).contains(&format!("{}:", place.file()))
-}
-
-/// Returns the name of the running test, if the harness has given it to the current thread.
-fn test_name() -> Option<String> {
-    let name = std::thread::current().name()?.to_owned();
-    // The threads of a runtime have names such as `tokio-rt-worker`.
-    (name != "main" && !name.contains(['-', ' '])).then_some(name)
-}
-
-/// Returns a name for the check at `place` that is the same in every run, and differs from those of
-/// the package's other checks. The harness runs each test on a thread of its own.
-fn next_check_name(place: &Location<'_>) -> String {
-    thread_local!(static CHECKS: Cell<u32> = const { Cell::new(0) });
-    CHECKS.set(CHECKS.get() + 1);
-    let test = test_name().unwrap_or_else(|| format!("line {}", place.line()));
-    format!("{} {test} {}", place.file(), CHECKS.get())
 }
 
 fn named(name: &str) -> Table {

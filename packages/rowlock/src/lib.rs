@@ -128,6 +128,9 @@
 //! `rowlock-regressions`. Later runs try it first, and search as usual if it no longer fails. Commit that
 //! directory, or set `ROWLOCK_REGRESSIONS=off`.
 //!
+//! To examine a failure without editing the test, put options of the command into a variable, as in
+//! `ROWLOCK_OPTIONS='-v --confirm --html report.html' cargo test claims_once`.
+//!
 //! A debugger cannot attach to a process that Rowlock supervises. Instead, run the test with a variable
 //! such as `ROWLOCK_DEBUG=worker-1`. Rowlock then prints the command line of that client, for you to
 //! start in a debugger, and gives it the replies that it got in the counterexample.
@@ -138,6 +141,7 @@
 mod command;
 mod explorer;
 mod function;
+mod harness;
 mod idle;
 mod locate;
 mod outcome;

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde_json::Value;
 
+use crate::harness;
+
 /// The reason why a check could not be run. It says nothing about the code under test.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Error(String);
@@ -187,11 +189,7 @@ impl Outcome {
             .schedule_file
             .as_ref()
             .map(|path| format!("ROWLOCK_REPLAY='{}' ", path.replace('\'', r"'\''")));
-        let test = test.unwrap_or("NAME_OF_THIS_TEST");
-        format!(
-            "{}cargo test -- --exact {test} --include-ignored",
-            variable.unwrap_or_default()
-        )
+        variable.unwrap_or_default() + &harness::test_command(test)
     }
 
     /// Suggests next steps to the author of a failed test. `label` names some process of the check.
@@ -204,10 +202,11 @@ impl Outcome {
                  ROWLOCK_DEBUG={label} {command}\n"
             );
         }
-        if !matches!(self.verdict, Verdict::Holds | Verdict::NoViolation) {
-            advice +=
-                "\nTo pass an option of the command, such as `-v`, add `.options([\"-v\"])`.\n";
-        }
+        let command = harness::test_command(test);
+        advice += &format!(
+            "\nTo examine this check without an edit, add options such as -v, --confirm or --html \
+             FILE:\n    ROWLOCK_OPTIONS=-v {command}\n"
+        );
         advice
     }
 
@@ -264,7 +263,7 @@ impl Outcome {
 
 /// Returns whether `c` is a control character that could manipulate the user's terminal. The
 /// command's JSON output preserves any that a client has printed.
-fn is_terminal_command(c: char) -> bool {
+pub(crate) fn is_terminal_command(c: char) -> bool {
     c.is_control() && c != '\n' && c != '\t'
 }
 

@@ -2,7 +2,7 @@
 
 mod runs;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -86,6 +86,14 @@ impl HtmlReport {
         };
         draft.refuse_input_file()?;
         draft.save().map(|()| Some(draft.path.clone()))
+    }
+
+    /// Writes the complete report to a further file. Does nothing if the report has no file of its own.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn save_copy(&self, path: &Path) -> Result<(), Failure> {
+        self.draft().map_or(Ok(()), |draft| draft.save_as(path))
     }
 
     /// Changes the report. The file is updated from time to time, so that a command that is killed
@@ -255,8 +263,12 @@ impl Draft {
     }
 
     fn save(&self) -> Result<(), Failure> {
-        write_html_report(&self.path, &self.report)
-            .map_err(|error| Failure::Io(format!("{}: {error}", self.path.display())))
+        self.save_as(&self.path)
+    }
+
+    fn save_as(&self, path: &Path) -> Result<(), Failure> {
+        write_html_report(path, &self.report)
+            .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))
     }
 
     /// Saves the results so far, with an added error that says that the report is incomplete. Does

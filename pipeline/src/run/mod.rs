@@ -18,8 +18,9 @@ mod replays;
 pub(crate) mod servers;
 pub(crate) mod suite;
 pub(crate) mod tasks;
+mod test_place;
 
-pub use rowlock_embedded::internals::{schedule_file, schedule_file_name};
+pub use rowlock_embedded::internals::{schedule_file, schedule_file_name, test_options};
 pub use rowlock_model::program::Supervision;
 pub use rowlock_program::Cost;
 pub use rowlock_reports::check::CaseReport;
@@ -46,3 +47,4 @@ pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};
 pub use origin::Origin;
 pub use replays::TestCheck;
 pub use suite::{SelectedFile, Suite, SuiteEvent};
+pub use test_place::TestPlace;

@@ -38,6 +38,9 @@ pub struct TestCheck {
     /// The name of the check, which can be a part of a file name.
     stem: String,
     regression_file: Option<PathBuf>,
+    place: Option<super::TestPlace>,
+    /// Whether a failure may write the regression file. Otherwise that file is only tried.
+    pub may_save: bool,
 }
 
 impl TestCheck {
@@ -55,7 +58,38 @@ impl TestCheck {
             regression_file: (expects_pass && directory != "off")
                 .then(|| project.join(directory).join(format!("{stem}.schedule"))),
             stem,
+            place: None,
+            may_save: true,
         }
+    }
+
+    /// Sets the place of the check. If no regression file has the name of the check, it takes over a
+    /// file that was saved from that place under another name.
+    pub fn set_place(&mut self, place: super::TestPlace) {
+        if let Some(path) = self.regression_file.as_mut().filter(|path| !path.exists())
+            && let Some(found) = path.parent().and_then(|all| place.find_order(all))
+        {
+            *path = found;
+        }
+        self.place = Some(place);
+    }
+
+    /// Returns the name of the check as a part of a file name.
+    pub fn stem(&self) -> &str {
+        &self.stem
+    }
+
+    /// Returns the headers that name this check as the owner of a saved order.
+    fn conditions(&self) -> Conditions {
+        let mut all = vec![condition("test", &self.stem)];
+        all.extend(self.place.iter().flat_map(super::TestPlace::conditions));
+        all
+    }
+
+    /// Returns whether this check has saved the order with these headers.
+    fn owns(&self, conditions: &Conditions) -> bool {
+        saved_order::text_of(conditions, "test") == Some(&self.stem)
+            || self.place.as_ref().is_some_and(|it| it.owns(conditions))
     }
 }
 
@@ -80,11 +114,10 @@ impl CheckOptions {
         };
         let path = project.join(path);
         let file = saved_order::read_file(&path)?;
-        let owner = saved_order::text_of(&file.conditions, "test");
         if self
             .test
             .as_ref()
-            .is_none_or(|test| owner == Some(&test.stem))
+            .is_none_or(|test| test.owns(&file.conditions))
         {
             self.replay(SavedOrder::new(&path, file)?);
         }
@@ -246,6 +279,7 @@ impl Checker<'_> {
                 let file = self.order_file(selected, (found, violation), conditions);
                 let regression = config
                     .regression_file()
+                    .filter(|_| config.test.as_ref().is_some_and(|test| test.may_save))
                     .filter(|_| fails_with_violation(report));
                 notes.extend(regression.map(|path| write_regression(path, &file)));
                 self.write_order(selected, file)
@@ -295,12 +329,7 @@ impl Checker<'_> {
                 .and_then(|_| live::obstacle(case, violation))
         };
         let all = &mut file.conditions;
-        all.extend(
-            self.config
-                .test
-                .iter()
-                .map(|test| condition("test", &test.stem)),
-        );
+        all.extend(self.config.test.iter().flat_map(TestCheck::conditions));
         all.extend(saved_order::conditions_of(case));
         all.push(condition(
             "seed",

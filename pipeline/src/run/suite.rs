@@ -295,11 +295,6 @@ pub(crate) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
     // Every report explains its counterexample from the trace.
     options.record_traces = true;
     options.keeps_row_runs |= config.html.is_requested();
-    // These packages ask for a report of every check, and keep only that of a failed test.
-    options.discards_report_of_pass |= matches!(
-        config.origin,
-        super::Origin::PythonTest | super::Origin::NodeTest
-    );
     options.keeps_going = config.keeps_going(selected.case);
     options.may_cross_check |= config.real_server != super::RealServer::Never;
     if let Some(seed) = selected.named.seed {

@@ -50,7 +50,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "shard")]
     require_supervisor: bool,
     #[command(flatten)]
-    options: args::CheckOptions,
+    pub(super) options: args::CheckOptions,
     #[command(flatten)]
     shard: shard::Args,
 }
@@ -62,10 +62,32 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let mut config = config::Check::with_replays(args.options, args.allow_programs)?;
     config.options.requires_supervisor = args.require_supervisor;
-    output.with_html(&config.options.html, config.is_human(), || {
+    with_html(&config, output, || {
         let files = input::load_each_scenario(&args.paths, &config.options.filter)?;
         report(Suite::select(&files, &config.options), &config, output)
     })
+}
+
+/// Runs a check, and then writes its HTML report to all the files that are to have it.
+pub(super) fn with_html(
+    config: &config::Check,
+    output: &Output,
+    check: impl FnOnce() -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    let html = &config.options.html;
+    let exit = output.with_html(html, config.is_human(), check)?;
+    let Some(files) = &config.added_html else {
+        return Ok(exit);
+    };
+    // Unless the test has asked for a report too, `files.own` has just been written.
+    if config.report.html.is_some() {
+        html.save_copy(&files.own)?;
+        output.error_line(&format!("HTML report: {}", files.own.display()));
+    }
+    if let Some(path) = files.shared(exit == Exit::Passed) {
+        html.save_copy(path)?;
+    }
+    Ok(exit)
 }
 
 /// Prints what the programs of all cases have cost, if any has run. The line goes to standard error,

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
-import shlex
-import sys
 import tempfile
 import warnings
-from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Literal
 
-from rowlock import _child, _django, _files, _network, _sqlalchemy, _toml
+from rowlock import _child, _django, _files, _identity, _network, _sqlalchemy, _summary, _toml
 from rowlock._binary import find_binary
 from rowlock._fork_server import ForkServer
 from rowlock._http import Request
@@ -37,9 +33,6 @@ _ASSERTION_BUDGET = 200_000
 _SETUP_FUNCTION = "(setup)"
 # Passed, failed, inconclusive, and for review. Other exit codes mean that the check did not run.
 _VERDICT_EXIT_CODES = (0, 1, 3, 6)
-_MAY_BE_SECRET = re.compile("://|=")
-
-_checks_per_test: Counter[str] = Counter()
 
 
 class Explorer:
@@ -72,9 +65,6 @@ class Explorer:
         self._is_verbose = False
         self._confirms = False
         self._hooks: list[Callable[[], object]] = []
-        # pytest hides the output of a test that passes, so the fixture shows such a pass itself.
-        self._announce_partial_pass: Callable[[str], object] = lambda report: None
-        self._announce_notice: Callable[[str], object] = lambda text: None
 
     def setup(self, sql: str | os.PathLike[str]) -> Explorer:
         """Appends SQL to the script that creates the initial state.
@@ -378,7 +368,10 @@ class Explorer:
         return self
 
     def options(self, *arguments: str) -> Explorer:
-        """Passes further arguments to ``rowlock check``, such as ``"--verbose"``."""
+        """Passes further arguments to ``rowlock check``, such as ``"--verbose"``.
+
+        To add options for one run only, put them into the variable ``ROWLOCK_OPTIONS`` instead.
+        """
         self._arguments += arguments
         return self
 
@@ -413,9 +406,7 @@ class Explorer:
         functions = {name: p for name, p in programs.items() if isinstance(p, _child.Function)}
         _django.preload(self._database())
         hooks = [_sqlalchemy.prepare(self._database()), *self._hooks]
-        # The variable has the form `tests/test_shop.py::test_buy (call)`.
-        test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" (")[0]
-        check_name = _next_check_name(test or self._title)
+        identity = _identity.identify_next_check(self._title)
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
             socket = Path(temporary, "fork")
             file = Path(temporary, "scenario.toml")
@@ -425,7 +416,7 @@ class Explorer:
             if self._is_verbose and not {"-v", "--verbose"} & set(self._arguments):
                 command.append("--verbose")
             command += ["--allow-programs", "--caller=python", f"--html={report}"]
-            command += [f"--project={self._project}", f"--test-name={check_name}"]
+            command += [f"--project={self._project}", *identity]
             # A test could read a directory of migrations by itself, wherever that is.
             has_directory = any(isinstance(part, Path) for part in self._setup)
             if has_directory and "--allow-outside-files" not in command:
@@ -438,14 +429,21 @@ class Explorer:
                 run = server.run([*command, "--format=json", *confirm], self._project, scenario)
             objects = parse_objects(run.stdout)
             for text in objects["notices"]:
-                self._announce_notice(text)
+                _summary.announce(_summary.NOTICE, text)
+            for text in objects["reminders"]:
+                _summary.announce(_summary.REMINDER, text)
             # `rowlock` prints the temporary path of the HTML report, which is about to be removed.
             stderr = run.stderr.replace(f"HTML report: {report}\n", "")
             if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
             has_finding = objects["case"]["verdict"] in ("violated", "review")
             html_report = _keep(report, self._html, self._title) if has_finding else None
-        return make_result(objects, stderr, html_report, _test_command(test))
+        result = make_result(objects, stderr, html_report, _identity.command())
+        if expects_pass and result.verdict == "no-violation":
+            _summary.announce(_summary.PARTIAL_PASS, result.report)
+        elif os.environ.get("ROWLOCK_OPTIONS", "").strip():
+            _summary.announce(_summary.REPORT, result.report)
+        return result
 
     def assert_holds(self) -> Result:
         """Runs the check, prints the verdict with the bounds of the search, and returns the result.
@@ -474,8 +472,6 @@ class Explorer:
         result = self._check(expects_pass=True)
         if not result:
             raise _unexpected("no violation", result)
-        if result.verdict == "no-violation":
-            self._announce_partial_pass(result.report)
         print(result)
         return result
 
@@ -491,9 +487,9 @@ class Explorer:
         result = self._check(budget=_ASSERTION_BUDGET)
         if result.verdict != "violated" or name not in (None, result.property):
             expected = "a violation" if name is None else f"violated: {name}"
-            raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
+            raise _failure(f"expected {expected}, found {_verdict(result)}", result)
         if result.confirmation not in (None, "confirmed", "reproduced"):
-            raise AssertionError(f"the real server did not confirm the violation\n\n{result}")
+            raise _failure("the real server did not confirm the violation", result)
         print(result)
         return result
 
@@ -512,9 +508,9 @@ class Explorer:
         result = self._check(budget=_ASSERTION_BUDGET)
         if result.verdict != "review" or kind not in (None, result.kind):
             expected = "review" if kind is None else f"review: {kind}"
-            raise AssertionError(f"expected {expected}, found {_summary(result)}\n\n{result}")
+            raise _failure(f"expected {expected}, found {_verdict(result)}", result)
         if result.confirmation not in (None, "same result", "reproduced"):
-            raise AssertionError(f"the real server did not give the same result\n\n{result}")
+            raise _failure("the real server did not give the same result", result)
         print(result)
         return result
 
@@ -580,35 +576,12 @@ def _is_path(value: str) -> bool:
     return re.fullmatch(r"(\.|/(?!\*)).*|[^\s;]+|[^\n;]*\.sql", value) is not None
 
 
-def file_stem(title: str) -> str:
-    """Returns a file name without an extension that identifies a check."""
-    # The parameters of a test can include a connection string, whose password must not be a part
-    # of the name.
-    if found := _MAY_BE_SECRET.search(title):
-        title = f"{title[: found.start()]}_{hashlib.sha256(title.encode()).hexdigest()[:4]}"
-    return re.sub(r"\W+", "_", title)[-100:]
-
-
-def _next_check_name(test: str) -> str:
-    """Returns a name for the next check of `test` that is the same in every run."""
-    _checks_per_test[test] += 1
-    # The stem alone is the same for `test[1]` and `test[-1]`.
-    digest = hashlib.sha256(test.encode()).hexdigest()[:4]
-    return f"{file_stem(test)} {digest} {_checks_per_test[test]}"
-
-
-def _test_command(test: str) -> str:
-    """Returns the command that runs the test with this ID again, or else the current script."""
-    if not test:
-        return shlex.join(["python", sys.argv[0]])
-    # Parameters that may hold a password are left out, as in `file_stem`.
-    return shlex.join(["pytest", test.partition("[")[0] if _MAY_BE_SECRET.search(test) else test])
-
-
 def _keep(report: Path, destination: Path | None, title: str) -> Path | None:
     """Copies the HTML report out of the temporary directory, and returns its new path."""
     try:
-        destination = destination or _files.default_directory() / f"{file_stem(title)}.html"
+        destination = (
+            destination or _files.default_directory() / f"{_identity.file_stem(title)}.html"
+        )
         _files.replace(destination, report.read_bytes())
     except OSError as error:
         # The verdict matters more than the report.
@@ -626,11 +599,20 @@ def _in_current_directory(command: Command) -> list[str]:
 def _unexpected(expected: str, result: Result) -> AssertionError:
     """Returns the failure of an assertion that expects a pass."""
     advice = {"review": f"\n{_REVIEW_ADVICE}", "no-violation": f"\n{_PARTIAL_ADVICE}"}
-    problem = f"expected {expected}, found {_summary(result)}{advice.get(result.verdict, '')}"
-    return AssertionError(f"{problem}\n\n{result}")
+    problem = f"expected {expected}, found {_verdict(result)}{advice.get(result.verdict, '')}"
+    return _failure(problem, result)
 
 
-def _summary(result: Result) -> str:
+def _failure(problem: str, result: Result) -> AssertionError:
+    """Returns the failure of an assertion, with the report and a way to learn more."""
+    return AssertionError(
+        f"{problem}\n\n{result}\n\n"
+        "To examine this check without an edit, add options such as -v, --confirm or --html FILE:\n"
+        f"    ROWLOCK_OPTIONS=-v {_identity.command()}"
+    )
+
+
+def _verdict(result: Result) -> str:
     if result.verdict == "review":
         return f"review: {result.kind}"
     return f"{result.verdict}: {result.property}" if result.property else result.verdict

@@ -91,12 +91,13 @@ class Result:
 def parse_objects(output: str) -> dict[str, Any]:
     """Parses the JSON lines that ``rowlock check`` has printed, and returns them by ``type``.
 
-    The key ``notices`` has the text of all notices, such as one about a regression file.
+    The keys ``notices`` and ``reminders`` have the texts of all objects of those two types. A
+    reminder says that a regression file no longer applies.
 
     Raises:
         RowlockError: If they have results for several databases, isolation levels or variants.
     """
-    objects: dict[str, Any] = {"notices": []}
+    objects: dict[str, Any] = {"notices": [], "reminders": []}
     for each in map(json.loads, filter(None, output.split("\n"))):
         if each["type"] == "case" and "case" in objects:
             raise RowlockError(
@@ -104,8 +105,8 @@ def parse_objects(output: str) -> dict[str, Any]:
                 "database and one isolation level"
             )
         objects[each["type"]] = each
-        if each["type"] == "notice":
-            objects["notices"].append(_CONTROL_CHARACTER.sub("\ufffd", each["text"]))
+        if each["type"] in ("notice", "reminder"):
+            objects[f"{each['type']}s"].append(_CONTROL_CHARACTER.sub("\ufffd", each["text"]))
     return objects
 
 

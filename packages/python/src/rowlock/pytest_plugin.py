@@ -13,16 +13,19 @@ from typing import TYPE_CHECKING
 import pytest
 
 # `_fork` has to register its fork handler before the application can register any.
-from rowlock import _fork, _options  # noqa: F401
+from rowlock import _fork, _options, _summary  # noqa: F401
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
 
     from rowlock import Explorer
 
-# The name of a property of a test's report. Unlike a variable, it also arrives from xdist workers.
-_PARTIAL_PASS = "rowlock_no_violation"
-_NOTICE = "rowlock_notice"
+_HEADINGS = {
+    _summary.NOTICE: "Notices from Rowlock",
+    _summary.PARTIAL_PASS: "Rowlock checked only some of the runs",
+    _summary.REPORT: "Reports of Rowlock with ROWLOCK_OPTIONS",
+    _summary.REMINDER: "Regression files of Rowlock that no longer apply",
+}
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -51,35 +54,47 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     plugin.register(config)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    _summary.properties = item.user_properties
+
+
+def pytest_runtest_logfinish() -> None:
+    _summary.properties = None
+
+
 def pytest_terminal_summary(terminalreporter: TerminalReporter) -> None:
-    headings = {
-        _NOTICE: "Notices from Rowlock",
-        _PARTIAL_PASS: "Rowlock checked only some of the runs",
-    }
-    for kind, heading in headings.items():
+    stats = terminalreporter.stats
+    # Every test has a report of its teardown, whatever its outcome, with all of its properties.
+    teardowns = [
+        report
+        for reports in stats.values()
+        for report in reports
+        if getattr(report, "when", None) == "teardown"
+    ]
+    for kind, heading in _HEADINGS.items():
+        is_reminder = kind == _summary.REMINDER
         texts = [
             f"{report.nodeid}: {text}"
-            for report in terminalreporter.stats.get("passed", ())
+            for report in (teardowns if is_reminder else stats.get("passed", ()))
             for name, text in getattr(report, "user_properties", ())
             if name == kind
         ]
         if texts:
-            terminalreporter.section(heading)
+            terminalreporter.section(heading, yellow=is_reminder)
             terminalreporter.line("\n\n".join(texts))
 
 
 @pytest.fixture
 def rowlock(request: pytest.FixtureRequest) -> Explorer:
     """An empty `rowlock.Explorer`, which checks every interleaving of the given processes."""
-    from rowlock._explorer import Explorer, file_stem
+    from rowlock._explorer import Explorer
+    from rowlock._identity import file_stem
 
     config = request.config
     explorer = Explorer(request.node.name, config.rootpath)
     # A report says that `-v` shows all of its steps.
     explorer._is_verbose = config.getoption("verbose", 0) > 0
-    properties = request.node.user_properties
-    explorer._announce_partial_pass = lambda report: properties.append((_PARTIAL_PASS, report))
-    explorer._announce_notice = lambda text: properties.append((_NOTICE, text))
     for path in config.getoption("rowlock_baseline") or ():
         explorer.baseline(config.invocation_params.dir / path)
     for level in config.getoption("rowlock_fail_on") or ():

@@ -6,7 +6,7 @@ use rowlock_pipeline::report::{
 };
 use rowlock_pipeline::run::Failure;
 
-use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
+use super::{Reporter, SelectedFile, print_diagnostics, print_problems, reminder};
 use crate::config;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -64,10 +64,20 @@ impl Reporter for Json<'_> {
         }
         if let Some(result) = report.result() {
             let is_verbose = self.output.render_options.verbose;
-            self.output.json(&json::case(result, is_verbose))?;
+            let case = json::case(result, is_verbose);
+            self.output.json(&case)?;
+            if let Some(command) = &self.config.renewing_command
+                && let Ok(case) = serde_json::from_str(&case)
+                && let Some(reminder) = reminder::for_case(&case, command)
+            {
+                self.output.json(&format!("{reminder}\n"))?;
+            }
         }
+        // A test shows only this text, and not the objects of the steps.
+        let mut options = self.output.render_options;
+        options.verbose |= self.config.report.steps;
         if self.config.draw
-            && let Some(object) = json::counterexample(report, &self.output.render_options)
+            && let Some(object) = json::counterexample(report, &options)
         {
             self.output.json(&object)?;
         }

@@ -3,6 +3,7 @@
 mod ci;
 mod human;
 mod json;
+mod reminder;
 
 use rowlock_pipeline::Violation;
 use rowlock_pipeline::report::{Case, CaseReport, Diagnostic, FileReport, ProblemKind, RunReport};

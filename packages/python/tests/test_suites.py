@@ -1,0 +1,85 @@
+"""Tests what the user of pytest sees, by running pytest on a small project."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
+
+SUITE = """
+import os
+import psycopg
+from rowlock import Explorer
+
+def increment(url):
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("SELECT 'unrelated' FROM counter")
+        connection.execute("UPDATE counter SET n = " + os.environ.get("VALUE", "1"))
+
+def check(explorer):
+    explorer.setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)").faults("none")
+    explorer.process(increment, count=int(os.environ.get("WORKERS", "2")))
+    explorer.never("at most one", "SELECT n FROM counter WHERE n > 1").assert_holds()
+
+def test_fixture(rowlock):
+    check(rowlock)
+
+def test_plain():
+    check(Explorer())
+"""
+BUG = {"VALUE": "n + 1"}
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """Returns a function that runs pytest with further variables, and returns its output."""
+    monkeypatch.delenv("ROWLOCK_REGRESSIONS")
+    (tmp_path / "test_counter.py").write_text(SUITE)
+    (tmp_path / "pytest.ini").touch()
+
+    def run_pytest(*arguments, **variables):
+        command = [sys.executable, "-m", "pytest", "-p", "rowlock.pytest_plugin", *arguments]
+        environment = {**os.environ, **variables}
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+        ).stdout
+
+    return run_pytest
+
+
+def test_a_variable_adds_options_to_every_check(run, tmp_path):
+    options = "-v --html 'my report.html'"
+    output = run("-v", ROWLOCK_OPTIONS=options, **BUG)
+    assert "ROWLOCK_OPTIONS=-v pytest test_counter.py::test_plain\n" in output
+    pages = list(tmp_path.glob("my report-*.html"))
+    assert len(pages) == 2 and all(f"HTML report: {page}\n" in output for page in pages)
+    assert "at most one" in (tmp_path / "my report.html").read_text(encoding="utf-8")
+
+    output = run(ROWLOCK_OPTIONS=options)
+    assert "2 passed" in output and all(f"HTML report: {page}\n" in output for page in pages)
+
+
+def test_a_search_with_other_options_leaves_the_regression_alone(run, tmp_path):
+    assert "ROWLOCK_OPTIONS=-v shows all" in run("-k", "fixture", **BUG)
+    [file] = (tmp_path / "rowlock-regressions").iterdir()
+    saved = file.read_bytes()
+    output = run("-k", "fixture", ROWLOCK_OPTIONS="--steps --seed 2", WORKERS="3", **BUG)
+    assert "1 failed" in output and "SELECT 'unrelated'" in output and "shows all" not in output
+    assert file.read_bytes() == saved and "no longer apply" not in output
+
+
+def test_a_regression_follows_its_test_and_is_reported_once_it_no_longer_applies(run, tmp_path):
+    assert "2 failed" in run(**BUG)
+    (tmp_path / "test_counter.py").rename(tmp_path / "test_renamed.py")
+    assert "its order still fails" in run("-k", "fixture", **BUG)
+
+    output = run("-p", "xdist.plugin", "-n", "1", WORKERS="3")
+    summary = output.partition("Regression files of Rowlock that no longer apply")[2]
+    assert "2 passed" in summary, output
+    assert "pytest test_renamed.py::test_plain\n" in summary
+    for command in re.findall("to delete it: (.*)", summary):
+        subprocess.run(command, shell=True, check=True)
+    assert not list((tmp_path / "rowlock-regressions").iterdir())
