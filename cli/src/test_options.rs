@@ -41,7 +41,7 @@ pub(crate) fn add_to(
     definitions: impl FnOnce() -> Command,
 ) -> Result<Args, clap::Error> {
     let options = args.command.check_options();
-    let Some(own) = options.filter(|own| own.caller.is_some() && own.test_name.is_some()) else {
+    let Some(own) = options.filter(|it| it.caller.is_some() && it.test_name.is_some()) else {
         return Ok(args);
     };
     let words = test_options::words().map_err(|problem| invalid(&problem))?;

@@ -77,11 +77,8 @@ mod tests {
 
     #[test]
     fn the_value_is_split_as_by_a_shell() {
-        let words = split(
-            r#" -v --html ~/"my report.html" a\ b ''"#,
-            Some("/home/ann"),
-        );
-        let expected = ["-v", "--html", "/home/ann/my report.html", "a b", ""];
+        let words = split(r#" -v --html ~/"my report.html" a\ b ''"#, Some("/ann"));
+        let expected = ["-v", "--html", "/ann/my report.html", "a b", ""];
         assert_eq!(words.unwrap(), expected);
         assert_eq!(split(" ", None), Ok(Vec::new()));
         assert!(split("--isolation 'repeatable read", None).is_err());

@@ -16,7 +16,8 @@ from rowlock import Explorer
 
 def increment(url):
     with psycopg.connect(url, autocommit=True) as connection:
-        connection.execute("SELECT 'unrelated' FROM counter")
+        for number in range(int(os.environ.get("PADDING", "0"))):
+            connection.execute(f"SELECT {number} AS padding")
         connection.execute("UPDATE counter SET n = " + os.environ.get("VALUE", "1"))
 
 def check(explorer):
@@ -63,11 +64,12 @@ def test_a_variable_adds_options_to_every_check(run, tmp_path):
 
 
 def test_a_search_with_other_options_leaves_the_regression_alone(run, tmp_path):
-    assert "ROWLOCK_OPTIONS=-v shows all" in run("-k", "fixture", **BUG)
+    long_run = {**BUG, "PADDING": "15"}
+    assert "ROWLOCK_OPTIONS=-v shows all" in run("-k", "fixture", **long_run)
     [file] = (tmp_path / "rowlock-regressions").iterdir()
     saved = file.read_bytes()
-    output = run("-k", "fixture", ROWLOCK_OPTIONS="--steps --seed 2", WORKERS="3", **BUG)
-    assert "1 failed" in output and "SELECT 'unrelated'" in output and "shows all" not in output
+    output = run("-k", "fixture", ROWLOCK_OPTIONS="--steps --seed 2", WORKERS="3", **long_run)
+    assert "1 failed" in output and "SELECT 7 AS padding" in output and "shows all" not in output
     assert file.read_bytes() == saved and "no longer apply" not in output
 
 
