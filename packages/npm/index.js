@@ -11,6 +11,8 @@ const { checkName, placeOfNextCheck, shellWord, show, showAfterResults, testComm
 
 // Passed, failed, inconclusive, and for review. The other exit codes mean that the check did not run.
 const VERDICT_EXIT_CODES = [0, 1, 3, 6];
+// The version of the JSON output that this package reads.
+const SCHEMA = 2;
 const ADVICE = {
   review:
     "A concurrent run ends differently from running one after another. If that is harmless, use " +
@@ -113,6 +115,12 @@ function parseObjects(stdout) {
   const objects = {};
   for (const line of stdout.split("\n").filter(Boolean)) {
     const object = JSON.parse(line);
+    if (object.schema > SCHEMA) {
+      throw new RowlockError(
+        `the result is from a later version of Rowlock: its format has version ${object.schema}, ` +
+          `and this package reads only up to version ${SCHEMA}; upgrade the package`,
+      );
+    }
     if (object.type === "case" && objects.case) {
       throw new RowlockError(
         "the options select several cases, but a check has one result; pass at most one database " +

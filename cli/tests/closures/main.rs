@@ -10,6 +10,7 @@ mod mysql;
 mod programs;
 mod source_lines;
 mod sqlite;
+mod stored;
 mod suites;
 mod time;
 

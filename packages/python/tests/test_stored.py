@@ -286,3 +286,13 @@ def test_a_toml_file_may_state_the_current_version(project):
     replace_in(project / "unstated.toml", "title =", "version = 1\ntitle =")
     result = rowlock("check", "unstated.toml", "--guarantee=no-race")
     assert_reports(result, 0, "1 finding accepted")
+
+
+@pytest.mark.parametrize("suite", SUITES)
+def test_a_package_rejects_the_result_of_a_later_command(project, suite):
+    replace_in(project / "reports" / "run.json", *LATER_REPORT)
+    command = project / "later-rowlock"
+    command.write_text(f"#!/bin/sh\ncat '{project}/reports/run.json'\nexit 1\n")
+    command.chmod(0o755)
+    result = run_suite(suite, ROWLOCK_BIN=str(command))
+    assert_reports(result, 1, f"RowlockError: the result is {LATER}: its format has version 3")

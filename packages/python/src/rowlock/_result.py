@@ -12,6 +12,9 @@ Verdict = Literal[
     "holds", "no-violation", "violated", "review", "vacuous", "incomplete", "unsupported"
 ]
 
+# The version of the JSON output that this package reads.
+_SCHEMA = 2
+
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
@@ -99,6 +102,11 @@ def parse_objects(output: str) -> dict[str, Any]:
     """
     objects: dict[str, Any] = {"notices": [], "reminders": []}
     for each in map(json.loads, filter(None, output.split("\n"))):
+        if (schema := each.get("schema", _SCHEMA)) > _SCHEMA:
+            raise RowlockError(
+                f"the result is from a later version of Rowlock: its format has version {schema}, "
+                f"and this package reads only up to version {_SCHEMA}; upgrade the package"
+            )
         if each["type"] == "case" and "case" in objects:
             raise RowlockError(
                 "the options select several cases, but a check has one result; pass at most one "
