@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::programs::{LOST_UPDATE, assert_reports, directory, rowlock, run, shell_command};
@@ -139,4 +140,58 @@ fn an_order_with_a_secret_is_saved_without_its_values() {
     let text = fs::read_to_string(failed.directory.path().join(FILE)).unwrap();
     assert!(!text.contains("s3cretPw91"), "{text}");
     assert_reports(&failed.replay_statements(), 3, &["needs its programs"]);
+}
+
+#[test]
+fn the_json_says_what_has_become_of_a_regression_file() {
+    let directory = directory();
+    let check = |options: &[&str], statements: &str| {
+        let mut command = crate::rowlock_command();
+        command
+            .current_dir(directory.path())
+            .env("ROWLOCK_REGRESSIONS", "kept")
+            .args(["run", "--setup=schema.sql", "--format=json"])
+            .args(["--test-name=counts", "--expects=pass"])
+            .arg("--at-end=SELECT n FROM counter WHERE n < 2")
+            .args(options)
+            .args(["--", "sh", "-c", &shell_command(statements)]);
+        let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
+        let mut objects = output.lines().flat_map(serde_json::from_str::<Value>);
+        objects.find(|it| it["type"] == "case").unwrap()["replay"].clone()
+    };
+    assert_eq!(check(&[], LOST_UPDATE), Value::Null);
+
+    let changed = format!("SET application_name = 'a'; {}", LOST_UPDATE.to_lowercase());
+    let replay = check(&["--faults=crash,drop"], &changed);
+    assert_eq!(replay["result"], "reproduced", "{replay}");
+    assert_eq!(replay["is_regression"], true);
+
+    let atomic = LOST_UPDATE.replace(":last", "n");
+    assert_eq!(check(&[], &atomic)["result"], "passed");
+    let other = check(&["--count=3"], &atomic);
+    assert_eq!(other["result"], "inapplicable");
+    assert_eq!(other["cause"], "conditions");
+
+    let path = directory.path().join(replay["file"].as_str().unwrap());
+    let text = fs::read_to_string(&path).unwrap();
+    fs::write(&path, text.replace("with version: ", "with version: 9")).unwrap();
+    let later = check(&[], LOST_UPDATE);
+    assert_eq!(later["cause"], "unreadable");
+    assert!(later["reason"].to_string().contains("a later version"));
+    assert_eq!(later["is_renewed"], true);
+}
+
+#[test]
+#[ignore = "long"]
+fn an_order_of_a_real_server_survives_a_setting_and_further_faults() {
+    let changed = format!("SET application_name = 'a'; {}", LOST_UPDATE.to_lowercase());
+    // If connections can drop, the proxy schedules `SET` and `BEGIN` like any other statement.
+    for options in [
+        &["--on=postgres", "--faults=none"],
+        &["--on=postgres", "--faults=drop"],
+    ] {
+        let mut failed = Failed::check(options, LOST_UPDATE);
+        failed.options = &["--on=postgres", "--faults=crash,drop"];
+        assert_reports(&failed.replay(&[], &changed), 1, &[REPEATED]);
+    }
 }

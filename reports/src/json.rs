@@ -23,6 +23,7 @@ use crate::finding::{self, FindingKeys};
 use crate::frame::Frame;
 use crate::plans::{CoverageKeys, PlanObject};
 use crate::policy::Entry;
+use crate::saved_order::TriedOrder;
 use crate::terminal::{Case, CaseResult, Tally};
 
 /// The schema version written in every object. A release that removes or renames a key must raise it.
@@ -80,6 +81,8 @@ struct CaseObject<'a> {
     answers: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule_file: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replay: Option<&'a TriedOrder>,
     /// The alternative plans that the violation needs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     plans: Vec<PlanObject<'a>>,
@@ -453,6 +456,7 @@ pub fn case(result: &CaseResult, is_verbose: bool) -> String {
         location: violation.and_then(blame::location).map(FrameObject::new),
         answers: violation.map_or(&[], |v| &v.answers),
         schedule_file: result.schedule_file.as_deref(),
+        replay: result.replay.as_ref(),
         plans: violation.map_or(Vec::new(), |v| PlanObject::list(&v.schedule.plans)),
         plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
         bounds: exploration.map(|e| &e.bounds),
@@ -839,6 +843,7 @@ mod tests {
             cross_check: None,
             notes: Vec::new(),
             schedule_file: None,
+            replay: None,
             warning_files: Vec::new(),
             elapsed: Duration::from_secs(1),
         }

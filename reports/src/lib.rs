@@ -15,6 +15,7 @@
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`story`]: the recorded facts about the job that a violation of workers concerns.
 //! * [`fixes`]: the changes that remove a violation.
+//! * [`saved_order`]: the result of a saved order that a check has tried.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`show`]: scenarios and schedule files, without running them.
 //! * [`diagnose`]: rustc-style errors that point into a file.
@@ -49,6 +50,7 @@ pub mod policy;
 pub mod real;
 pub mod replay;
 pub mod sanitize;
+pub mod saved_order;
 #[cfg(feature = "scan")]
 pub mod scan;
 pub mod shorten;

@@ -19,6 +19,7 @@ use crate::layout::{padding, pluralize, width};
 use crate::plans;
 use crate::policy::{Entry, FailOn};
 use crate::sanitize;
+use crate::saved_order::TriedOrder;
 use crate::status::{Status, StatusLine};
 use crate::style::{Palette, paint};
 use crate::timeline::Timeline;
@@ -132,6 +133,8 @@ pub struct CaseResult {
     pub notes: Vec<Remark>,
     /// The file that the counterexample was written to, if any.
     pub schedule_file: Option<String>,
+    /// The saved order that the check has tried, if any.
+    pub replay: Option<TriedOrder>,
     /// The files that the counterexamples of the plan-dependent warnings were written to, in order.
     pub warning_files: Vec<String>,
     /// The wall-clock time taken. Not included in JSON output.

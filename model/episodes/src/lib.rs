@@ -65,7 +65,7 @@ use self::roster::Roster;
 use self::runner::Runner;
 pub use self::sampler::random_below;
 pub use self::series::{
-    Example, Extent, OnProgress, Remainder, SavedEpisodes, Series, WorkerProfile,
+    Example, Extent, OnProgress, Remainder, Replayed, SavedEpisodes, Series, WorkerProfile,
 };
 use self::series::{Halt, SeriesRun};
 use self::testbed::{Error, ShownJob, Testbed};
@@ -83,8 +83,9 @@ pub enum Episodes<'a> {
         /// Returns the number of steps with which a counterexample is shrunk, once one has been found.
         shrinking_steps: &'a dyn Fn() -> u64,
     },
-    /// The saved episodes of a counterexample. The vector receives the events of their run.
-    Saved(&'a SavedEpisodes, &'a mut Vec<Event>),
+    /// The saved episodes of a counterexample. If the events of that counterexample are given, the episodes are adapted
+    /// to the changes of the programs. The last field receives the description of their run.
+    Saved(&'a SavedEpisodes, Option<&'a [Event]>, &'a mut Replayed),
     /// The episodes of an example. In the table of the result, its row has that
     /// [run](rowlock_model::fault::FaultRow::run), unless the programs have behaved differently this time.
     Example(&'a Example),
@@ -101,7 +102,7 @@ impl Episodes<'_> {
     pub fn series(&self) -> Series {
         match self {
             Episodes::Search { series, .. } => *series,
-            Episodes::Saved(saved, _) => saved.series(),
+            Episodes::Saved(saved, ..) => saved.series(),
             Episodes::Example(example) => example.series(),
         }
     }
@@ -138,15 +139,12 @@ impl Episodes<'_> {
                 let halt = run.run_episodes().err();
                 conclusion::conclude(run, halt, profile, *shrinking_steps)
             }
-            Episodes::Saved(saved, events) => {
+            Episodes::Saved(saved, order, replayed) => {
                 let mut run = SeriesRun::new(series, runner, judge, no_profile, no_progress);
-                let passed = run
-                    .repeat(saved)
-                    .and_then(|()| Ok(run.runner.testbed.events()?));
-                let halt = passed.map(|passed| **events = passed).err();
+                let halt = run.repeat(saved, *order, replayed).err();
                 let (found, epilogue) = conclusion::conclude(run, halt, no_profile, &|| 0)?;
                 if let Some(violation) = found.verdict.violation() {
-                    events.clone_from(&violation.schedule.events);
+                    replayed.events.clone_from(&violation.schedule.events);
                 }
                 Ok((found, epilogue))
             }

@@ -28,7 +28,7 @@ use super::{Backend, Orders, SearchContext, SearchOptions, Trial, TrialLimits, T
 use crate::report::Diagnostic;
 use crate::run::real::{self, Servers};
 use crate::run::{Attempt, Case, CaseOutcome, Failure, Rejected};
-use crate::saved_order::{Conditions, Finder, inapplicable};
+use crate::saved_order::{Conditions, Finder};
 use crate::simulation::coverage::vacuous_hint;
 use crate::simulation::listener::Stage;
 use crate::simulation::meter::{self, Meter};
@@ -275,10 +275,17 @@ impl<'a> Server<'a> {
             } = &saved.finder
         {
             self.wakeups = *wakeups;
+            self.searched.case.bounds = saved.narrow(&self.searched.case.bounds);
             self.searched.case.bounds.delays = *delays;
-            let (mut result, events) =
-                self.on_proxy(interrupt, |proxy, options| proxy.follow(&options, moves))?;
-            saved.conclude(&mut result.exploration, &events);
+            let saved_events = &saved.file.schedule.events;
+            let (mut result, events) = self.on_proxy(interrupt, |proxy, options| {
+                proxy.follow(&options, moves, saved_events)
+            })?;
+            saved.conclude(
+                &mut result.exploration,
+                &events,
+                saved.missed_fault(&events),
+            );
             return Ok(result);
         }
         self.wakeups = has_workers.then_some(FIRST_WAKEUPS);
@@ -537,8 +544,8 @@ impl Backend for Server<'_> {
         if let Some(mismatch) = saved_order.and_then(|saved| saved.mismatch(selected.case)) {
             return Ok(mismatch);
         }
-        if saved_order.is_some_and(|saved| !saved.finder.backend().is_real()) {
-            return Ok(inapplicable(
+        if let Some(saved) = saved_order.filter(|saved| !saved.finder.backend().is_real()) {
+            return Ok(saved.inapplicable(
                 "it was found on the simulator; replay it there, and confirm it to see it on a real server",
             ));
         }

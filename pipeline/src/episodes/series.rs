@@ -3,6 +3,8 @@
 //! The episodes are divided into [series](super), each of which starts the programs from the
 //! initial state, on a simulator or on a real database. [`combine`] derives the verdict from their results.
 
+use std::borrow::Cow;
+
 use rowlock_engine::interrupt;
 use rowlock_episodes::{SavedEpisodes, Series, WorkerProfile};
 use rowlock_explorer::OnProgress;
@@ -248,11 +250,15 @@ impl<'a> Runner<'a> {
             options,
             ..
         } = self;
+        let mut case = Cow::Borrowed(case);
+        if let Source::Saved(_, Some(order)) = source {
+            case.to_mut().bounds = order.narrow(&self.case.bounds);
+        }
         let has_extra_worker = source.series().has_extra_worker;
         let case = if has_extra_worker {
             &case.with_extra_worker()
         } else {
-            case
+            &*case
         };
         let result = match &self.database {
             Database::Simulated(database) => {

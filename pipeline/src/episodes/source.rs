@@ -1,6 +1,6 @@
 //! Says which episodes one series consists of, in a form that both kinds of database can run.
 
-use rowlock_episodes::{Episodes, Example, SavedEpisodes, Series, WorkerProfile};
+use rowlock_episodes::{Episodes, Example, Replayed, SavedEpisodes, Series, WorkerProfile};
 use rowlock_explorer::{OnProgress, Progress};
 
 use crate::Exploration;
@@ -69,10 +69,11 @@ impl Source<'_, '_> {
                 shrinking_steps: *shrinking_steps,
             }),
             Source::Saved(episodes, order) => {
-                let mut events = Vec::new();
-                let (mut found, _) = run(Episodes::Saved(episodes, &mut events))?;
+                let mut replayed = Replayed::default();
+                let events = order.map(|order| &order.file.schedule.events[..]);
+                let (mut found, _) = run(Episodes::Saved(episodes, events, &mut replayed))?;
                 if let Some(order) = order {
-                    order.conclude(&mut found, &events);
+                    order.conclude(&mut found, &replayed.events, replayed.missed_fault);
                 }
                 Ok((found, None))
             }

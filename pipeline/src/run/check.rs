@@ -257,6 +257,7 @@ impl<'a> Checker<'a> {
             cross_check,
             notes: Vec::new(),
             schedule_file: None,
+            replay: None,
             warning_files: Vec::new(),
             elapsed,
         };

@@ -4,12 +4,13 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{env, io};
+use std::{env, fs, io};
 
 use rowlock_model::{Guarantee, redact};
 use rowlock_program::shell_word;
 use rowlock_real::search::has_disruption;
 use rowlock_reports::check::CaseReport;
+use rowlock_reports::saved_order::{Obstacle, OrderResult, TriedOrder};
 use rowlock_reports::status::Status;
 use rowlock_scenarios::scenario::{Process, SetupStep};
 use xxhash_rust::xxh3::xxh3_64;
@@ -86,15 +87,15 @@ impl CheckOptions {
             .as_ref()
             .is_none_or(|test| owner == Some(&test.stem))
         {
-            self.replay(SavedOrder::new(&path, file)?);
+            self.replay(Arc::new(SavedOrder::new(&path, file)?));
         }
         Ok(())
     }
 
-    fn replay(&mut self, saved: SavedOrder) {
+    fn replay(&mut self, saved: Arc<SavedOrder>) {
         self.seeds = None;
         self.explore.program_seed = saved.seed;
-        self.explore.saved_order = Some(Arc::new(saved));
+        self.explore.saved_order = Some(saved);
         // Each candidate fix would need a search.
         if self.fixes != TryFixes::Never {
             self.fixes = TryFixes::AdviceOnly;
@@ -126,6 +127,39 @@ fn fails_with_violation(report: &CaseReport) -> bool {
     report.violation().is_some() && matches!(report.status(), Status::Fail | Status::Review)
 }
 
+/// Returns the result of the replay of `saved` that has this `report`, with a clause that describes it.
+fn replay_result(saved: &SavedOrder, report: &CaseReport) -> (OrderResult, String) {
+    let verdict = report.exploration().map(|found| &found.verdict);
+    let has_violation =
+        report.violation().is_some() || report.result().is_some_and(|it| !it.accepted.is_empty());
+    // A later stage may have withdrawn the violation of the run.
+    let kept = saved.take_result().filter(|(result, _)| {
+        verdict.is_some() && (*result == OrderResult::Reproduced) == has_violation
+    });
+    kept.unwrap_or_else(|| {
+        let reason = match verdict {
+            Some(Verdict::Incomplete(reason)) => reason.to_string(),
+            Some(other) => format!("the replay has the result `{other}`"),
+            None => "the replay could not be run".to_owned(),
+        };
+        if has_violation {
+            (OrderResult::Reproduced, reason)
+        } else {
+            (OrderResult::Inapplicable(Obstacle::Inconclusive), reason)
+        }
+    })
+}
+
+/// Reads the regression file at `path`. The error is a clause without that path.
+fn read_regression(path: &Path) -> Result<SavedOrder, String> {
+    let file = saved_order::read_file(path).map_err(|failure| match failure {
+        Failure::Files(problems) if !problems.is_empty() => problems[0].title.clone(),
+        other => other.to_string(),
+    });
+    let saved = file.and_then(|file| SavedOrder::from_file(path, file));
+    saved.map_err(|problem| format!("the file cannot be used: {problem}"))
+}
+
 impl Checker<'_> {
     /// Like [`complete`](Self::complete), but first replays the regression file of the test, and calls
     /// `search` only if that order does not fail. Returns `None` if `search` does.
@@ -146,14 +180,29 @@ impl Checker<'_> {
         let Some(path) =
             path.filter(|path| path.exists() && self.config.explore.saved_order.is_none())
         else {
-            return Some(self.complete(selected, search()?));
+            let mut report = self.complete(selected, search()?);
+            if let Some(saved) = &self.config.explore.saved_order {
+                let (result, reason) = replay_result(saved, &report);
+                if let Some(case) = &mut report.result {
+                    case.replay = Some(TriedOrder {
+                        file: saved.path.clone(),
+                        is_regression: false,
+                        result,
+                        reason,
+                        is_renewed: false,
+                    });
+                }
+            }
+            return Some(report);
         };
-        let (mut report, text) = match self.replay_regression(selected, path) {
-            Ok(report) => (
+        let (failed, (result, reason)) = self.replay_regression(selected, path);
+        let content = fs::read(path).ok();
+        let (mut report, text) = match failed {
+            Some(report) => (
                 report,
                 "its order still fails; delete the file to search instead".to_owned(),
             ),
-            Err(reason) => {
+            None => {
                 self.progress.notify(&format!(
                     "searching as usual after {}: {reason}",
                     path.display()
@@ -164,43 +213,49 @@ impl Checker<'_> {
                 )
             }
         };
-        if let Some(result) = &mut report.result {
-            result.notes.push(
-                format!(
-                    "the regression file {} was tried first: {text}",
-                    path.display()
-                )
-                .into(),
-            );
+        if let Some(case) = &mut report.result {
+            let file = path.display().to_string();
+            let note = format!("the regression file {file} was tried first: {text}");
+            case.notes.push(note.into());
+            case.replay = Some(TriedOrder {
+                file,
+                is_regression: true,
+                result,
+                reason,
+                is_renewed: fs::read(path).ok() != content,
+            });
         }
         Some(report)
     }
 
-    /// Returns the report of the order at `path` if that order fails, and otherwise why it does not.
+    /// Replays the order at `path`. Returns its report if that fails the test, and its [result](replay_result).
     fn replay_regression(
         &mut self,
         selected: &SelectedCase<'_>,
         path: &Path,
-    ) -> Result<CaseReport, String> {
-        let saved = SavedOrder::read(path);
+    ) -> (Option<CaseReport>, (OrderResult, String)) {
+        let saved = match read_regression(path) {
+            Ok(saved) => Arc::new(saved),
+            Err(reason) => {
+                return (
+                    None,
+                    (OrderResult::Inapplicable(Obstacle::Unreadable), reason),
+                );
+            }
+        };
         let mut config = self.config.clone();
-        config.replay(
-            saved.map_err(|_| "the file is invalid, or is from another version of Rowlock")?,
-        );
+        config.replay(Arc::clone(&saved));
         let search = suite::search_alone(&config, selected, self.progress, &|_, _| {});
         let mut checker = Checker::new(&config, self.progress, 1);
         checker.servers = std::mem::take(&mut self.servers);
         let report = checker.complete(selected, search);
         self.servers = checker.servers;
+        let result = replay_result(&saved, &report);
         if fails_with_violation(&report) {
-            return Ok(report);
+            return (Some(report), result);
         }
         self.config.html.discard_case();
-        Err(match report.exploration().map(|found| &found.verdict) {
-            Some(Verdict::Incomplete(reason)) => reason.to_string(),
-            Some(other) => format!("the replay has the result `{other}`"),
-            None => "the replay could not be run".to_owned(),
-        })
+        (None, result)
     }
 
     /// Saves the order of the violation in `report`, if it is one of programs and the options call for
@@ -295,6 +350,7 @@ impl Checker<'_> {
                 .and_then(|_| live::obstacle(case, violation))
         };
         let all = &mut file.conditions;
+        all.push(condition("version", saved_order::VERSION));
         all.extend(
             self.config
                 .test

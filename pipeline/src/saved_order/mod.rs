@@ -8,36 +8,47 @@
 //!
 //! | Stage | The replay repeats | Where |
 //! | --- | --- | --- |
-//! | The search on the simulator | The choices of the events, each only if the bounds still permit it | `sim/explorer/src/search/follow.rs` |
+//! | The search on the simulator | The steps that are like the saved events, each only if the bounds still permit it | `sim/explorer/src/search/follow.rs` |
 //! | Episodes | Their plans, since only a whole episode shows whether a job is lost | `model/episodes/src/series/saved.rs` |
 //! | The search on a server or SQLite | Its moves | `real/src/search/saved.rs` |
 //!
 //! The program may have changed, so the file only chooses a run, and the stage judges that run like
-//! any other. `SavedOrder::conclude` then compares the steps with the saved ones, and turns every
+//! any other. All stages recognize the saved steps by their [likeness], which survives a respelled statement or
+//! an added `SET`. `SavedOrder::conclude` then compares the steps with the saved ones, and turns every
 //! result without a violation into `incomplete`.
 //!
-//! If you give a stage a setting that changes the steps of a run, add that setting to `Finder`.
+//! If you give a stage a setting that changes the steps of a run, add that setting to `Finder`, raise
+//! `VERSION`, and keep reading the headers of all earlier versions.
 
 pub(crate) mod outline;
+mod requirements;
 #[cfg(test)]
 mod tests;
 
 use std::fmt::Display;
 use std::path::Path;
 use std::str::FromStr;
+use std::sync::{Mutex, PoisonError};
 
 use rowlock_episodes::SavedEpisodes;
-use rowlock_model::fault::FaultTable;
+use rowlock_episodes::programs::likeness;
+use rowlock_model::fault::{FaultKind, FaultTable};
 use rowlock_model::redact;
-use rowlock_model::scope::{BackendKind, duration_text};
+use rowlock_model::scope::BackendKind;
 use rowlock_real::search::SavedMoves;
+use rowlock_reports::saved_order::{Obstacle, OrderResult};
 use rowlock_wire::explore::SeedOptions;
 
+pub(crate) use self::requirements::conditions_of;
 use crate::run::{Attempt, Case, CaseOutcome, Failure, ScheduleFile};
-use crate::{Event, Exploration, IncompleteReason, Note, Scope, Verdict, input};
+use crate::{Bounds, Event, Exploration, IncompleteReason, Note, Scope, Verdict, input};
 
 /// The names and values of the `with` headers of a schedule file.
 pub(crate) type Conditions = Vec<(String, String)>;
+
+/// The version of the `with` headers that are written. Those without a version have version 1. Version 2 adds the
+/// number of faults that have struck in episodes, and its outlines skip the comment before a statement.
+pub(crate) const VERSION: u32 = 2;
 
 /// The condition that says why `rowlock replay` cannot run the statements without their programs.
 pub(crate) const NEEDS_PROGRAMS: &str = "needs-programs";
@@ -176,24 +187,20 @@ impl Finder {
     }
 }
 
-/// Returns the conditions that a case must share with a saved order. Otherwise the order could, for
-/// example, crash a worker in a check that no longer allows crashes.
-pub(crate) fn conditions_of(case: &Case) -> Conditions {
-    let labels = Vec::from_iter(case.processes.iter().map(|process| &*process.label));
-    vec![
-        condition("database", case.database),
-        condition("processes", labels.join(" ")),
-        condition(
-            "enqueue",
-            case.live.enqueue.is_some() || case.live.has_first_job,
-        ),
-        condition("faults", case.bounds.fault_list()),
-        condition("max-delay", duration_text(case.bounds.max_delay_ms)),
-    ]
+/// Checks that this version of Rowlock can read the `with` headers of a file.
+fn check_version(conditions: &Conditions) -> Result<(), String> {
+    match optional(conditions, "version")?.unwrap_or(1) {
+        0 => Err("the header `with version` is invalid: the first version is 1".to_owned()),
+        1..=VERSION => Ok(()),
+        later => Err(format!(
+            "a later version of Rowlock has saved this order: its `with` headers have version {later}, \
+             and this Rowlock reads those up to version {VERSION}; upgrade Rowlock to replay the order"
+        )),
+    }
 }
 
 /// The order in which programs have violated a property in an earlier check.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct SavedOrder {
     /// The path of the file, for messages.
     pub(crate) path: String,
@@ -201,6 +208,10 @@ pub struct SavedOrder {
     /// The seed of the earlier check.
     pub(crate) seed: u64,
     pub(crate) finder: Finder,
+    /// The faults that the earlier check has allowed.
+    allowed: Bounds,
+    /// The result of the latest replay, with a clause that describes it.
+    result: Mutex<Option<(OrderResult, String)>>,
 }
 
 /// Reads the schedule file at `path`.
@@ -220,33 +231,62 @@ impl SavedOrder {
 
     /// Reads the conditions of `file`, which is at `path`.
     pub(crate) fn new(path: &Path, file: ScheduleFile) -> Result<SavedOrder, Failure> {
-        let path = path.display().to_string();
-        let invalid = |problem| Failure::Usage(format!("{path}: {problem}"));
+        let invalid = |problem| Failure::Usage(format!("{}: {problem}", path.display()));
+        SavedOrder::from_file(path, file).map_err(invalid)
+    }
+
+    /// Like [`new`](Self::new), but the error is a clause without the path.
+    pub(crate) fn from_file(path: &Path, file: ScheduleFile) -> Result<SavedOrder, String> {
+        check_version(&file.conditions)?;
+        let finder = Finder::read(&file.conditions)?;
+        let allowed = file
+            .bounds
+            .with_faults(&required::<String>(&file.conditions, "faults")?);
         Ok(SavedOrder {
-            finder: Finder::read(&file.conditions).map_err(invalid)?,
-            seed: required(&file.conditions, "seed").map_err(invalid)?,
-            path,
+            finder,
+            seed: required(&file.conditions, "seed")?,
+            allowed: allowed
+                .map_err(|error| format!("the header `with faults` is invalid: {error}"))?,
+            result: Mutex::default(),
+            path: path.display().to_string(),
             file,
         })
     }
 
     /// Returns the result of a replay that cannot begin because `case` has changed, if it has.
     pub(crate) fn mismatch(&self, case: &Case) -> Option<Attempt> {
-        conditions_of(case).into_iter().find_map(|(name, now)| {
-            let then = text_of(&self.file.conditions, &name).unwrap_or_default();
-            (then != now).then(|| {
-                inapplicable(&format!(
-                    "it was saved with {name} `{then}`, and this check has `{now}`"
-                ))
-            })
-        })
+        self.obstacle(case).map(|reason| self.inapplicable(&reason))
     }
 
-    /// Completes the result of a replay that has run these `events`. Without a violation, the verdict
-    /// becomes `incomplete`, since one order proves nothing about the others.
-    pub(crate) fn conclude(&self, found: &mut Exploration, events: &[Event]) {
+    /// Returns the result of a replay that cannot begin, because the check differs from the earlier one for this `reason`.
+    pub(crate) fn inapplicable(&self, reason: &str) -> Attempt {
+        let reason = format!("the saved order does not apply: {reason}");
+        self.keep_result(OrderResult::Inapplicable(Obstacle::Conditions), &reason);
+        let found = Exploration::new(Verdict::stopped(reason), Scope::default());
+        CaseOutcome::Done(found, Vec::new()).into()
+    }
+
+    fn keep_result(&self, result: OrderResult, reason: &str) {
+        let mut latest = self.result.lock().unwrap_or_else(PoisonError::into_inner);
+        *latest = Some((result, reason.to_owned()));
+    }
+
+    /// Returns the result of the latest replay with its description, if that replay has come so far, and forgets it.
+    pub(crate) fn take_result(&self) -> Option<(OrderResult, String)> {
+        let mut latest = self.result.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.take()
+    }
+
+    /// Completes the result of a replay that has run these `events`, and in which `missed_fault` has not struck. Without
+    /// a violation, the verdict becomes `incomplete`, since one order proves nothing about the others.
+    pub(crate) fn conclude(
+        &self,
+        found: &mut Exploration,
+        events: &[Event],
+        missed_fault: Option<FaultKind>,
+    ) {
         let saved = &self.file.schedule.events;
-        let departure = outline::departure(saved, events).map(|at| {
+        let departure = likeness::departure(saved, events).map(|at| {
             format!(
                 "could not follow the saved order at step {} of {}",
                 at + 1,
@@ -256,9 +296,9 @@ impl SavedOrder {
         found.faults = FaultTable::default();
         let has_ended = found.verdict.is_clean_sample()
             || found.verdict == Verdict::Incomplete(IncompleteReason::OneSchedule);
-        let reason = match (&found.verdict, departure) {
-            (Verdict::Unsupported(_), _) => return,
-            (Verdict::Violated(now) | Verdict::Review(now), departure) => {
+        let (result, reason) = match (&found.verdict, departure, missed_fault) {
+            (Verdict::Unsupported(_), ..) => return,
+            (Verdict::Violated(now) | Verdict::Review(now), departure, _) => {
                 let then = &self.file.property;
                 if redact::mask(now.property.name()) != redact::mask(then) {
                     found.notes.push(Note::hint(format!(
@@ -269,29 +309,48 @@ impl SavedOrder {
                     || "only the saved order was run".to_owned(),
                     |text| format!("the replay {text}, but its run fails too"),
                 );
+                self.keep_result(OrderResult::Reproduced, "the saved order still fails");
                 return found.notes.push(Note::hint(text));
             }
-            (_, Some(text)) if has_ended => {
+            (_, departure, Some(kind)) if has_ended => (
+                OrderResult::Inapplicable(Obstacle::FaultMissed),
+                format!(
+                    "the saved order has {}, which has not struck in the replay{}; that run says \
+                     nothing about the bug, so run the whole check",
+                    kind.with_article(),
+                    departure.map_or(String::new(), |text| format!(" (it {text})"))
+                ),
+            ),
+            (_, Some(text), None) if has_ended => (
+                OrderResult::Passed,
                 format!(
                     "the replay {text}, and has found no violation; that is expected after a fix, \
                      or if the program is not deterministic; run the whole check to see whether the bug is gone"
+                ),
+            ),
+            (_, None, None) if has_ended => (
+                OrderResult::Passed,
+                "the saved order no longer fails, which says nothing about other orders".to_owned(),
+            ),
+            (verdict, ..) => {
+                let mut text = match verdict {
+                    Verdict::Incomplete(reason) => reason.to_string(),
+                    other => other.to_string(),
+                };
+                text.extend(missed_fault.map(|kind| {
+                    format!(
+                        "; the order has {}, which has not struck",
+                        kind.with_article()
+                    )
+                }));
+                (
+                    OrderResult::Inapplicable(Obstacle::Inconclusive),
+                    format!("the replay could not follow the saved order: {text}"),
                 )
             }
-            (_, None) if has_ended => {
-                "the saved order no longer fails, which says nothing about other orders".to_owned()
-            }
-            (Verdict::Incomplete(reason), _) => {
-                format!("the replay could not follow the saved order: {reason}")
-            }
-            (other, _) => format!("the replay could not follow the saved order: {other}"),
         };
+        self.keep_result(result, &reason);
         found.verdict = Verdict::stopped(reason);
         found.notes.clear();
     }
-}
-
-/// Returns the result of a replay whose order does not apply to the check, for this `reason`.
-pub(crate) fn inapplicable(reason: &str) -> Attempt {
-    let verdict = Verdict::stopped(format!("the saved order does not apply: {reason}"));
-    CaseOutcome::Done(Exploration::new(verdict, Scope::default()), Vec::new()).into()
 }

@@ -1,36 +1,13 @@
 //! The *outline* of a schedule says who takes each step, and has only the first word of each statement.
 //! It suffices for a replay, in which the programs supply the SQL and the values.
 
-use std::mem::discriminant;
-
+use rowlock_episodes::programs::likeness::command_of;
 use rowlock_model::Outcome;
 use rowlock_model::redact::Secrets;
 use rowlock_model::schedule::Statement;
 
 use super::{NEEDS_PROGRAMS, condition};
-use crate::Event;
 use crate::run::ScheduleFile;
-
-fn first_word(event: &Event) -> Option<&str> {
-    let mut words = event
-        .statement
-        .as_ref()?
-        .sql
-        .split(|c: char| !c.is_ascii_alphabetic());
-    words.find(|word| !word.is_empty())
-}
-
-/// Returns the index of the first of the `saved` events that `actual` does not repeat. Values are not
-/// compared, because times and generated keys differ between runs.
-pub(super) fn departure(saved: &[Event], actual: &[Event]) -> Option<usize> {
-    let is_same = |(then, now): &(&Event, &Event)| {
-        then.actor == now.actor
-            && discriminant(&then.choice) == discriminant(&now.choice)
-            && first_word(then) == first_word(now)
-    };
-    let repeated = saved.iter().zip(actual).take_while(is_same).count();
-    (repeated < saved.len()).then_some(repeated)
-}
 
 /// Returns whether `file` contains a secret. Its SQL and values are also examined on their own, since
 /// the text of the file escapes some characters and breaks lines.
@@ -82,8 +59,8 @@ pub(crate) fn of(file: &ScheduleFile, secrets: &Secrets) -> ScheduleFile {
         .plans
         .retain(|plan| plan.sql().is_none_or(is_public));
     for event in &mut outline.schedule.events {
-        event.statement =
-            first_word(event).map(|word| Statement::new(secrets.mask(word), Vec::new()));
+        let command = event.statement.as_ref().and_then(command_of);
+        event.statement = command.map(|word| Statement::new(secrets.mask(word), Vec::new()));
         event.step.take_if(|name| !is_public(name));
         event.outcome.take_if(|outcome| !matches!(outcome, Outcome::Pauses(Some(point)) if is_public(&point.to_string())));
     }

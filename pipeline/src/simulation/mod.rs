@@ -347,7 +347,7 @@ fn check_on(
     let explorer = explorer
         .plan_share(options.plan_share.clone())
         .reductions(options.reductions);
-    let result = run(explorer, options, on_progress);
+    let result = run(explorer, case, options, on_progress);
     if let Some(invalid) = invalid.take() {
         let diagnostic = invalid.diagnostic(scenario, case.database, result.as_ref().ok());
         return Rejected::Statement.with(CaseOutcome::Invalid(diagnostic));
@@ -417,14 +417,16 @@ pub(crate) fn complete_scope(exploration: &mut Exploration, case: &Case) {
 
 fn run(
     explorer: Explorer,
+    case: &Case,
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> Result<Exploration, ExploreError> {
     if let Some(saved) = &options.saved_order
         && let Finder::Search { delays, .. } = saved.finder
     {
+        let delays = saved.delays_within(delays, &case.bounds);
         let (mut found, events) = explorer.follow(&saved.file.schedule, delays)?;
-        saved.conclude(&mut found, &events);
+        saved.conclude(&mut found, &events, saved.missed_fault(&events));
         return Ok(found);
     }
     match options.search {

@@ -20,6 +20,7 @@ mod races;
 mod recovery;
 mod refusals;
 mod reports;
+mod saved_orders;
 mod shutdowns;
 mod stories;
 mod sweeps;

@@ -267,7 +267,7 @@ impl Proxy {
         })
     }
 
-    /// Like [`explore`](Self::explore), but runs only the `saved` moves. If one is not possible, the
+    /// Like [`explore`](Self::explore), but runs only the `saved` moves, which have had `saved_events`. If one is not possible, the
     /// run continues in the default order. Also returns the events of that run. Without a violation,
     /// the verdict is `incomplete`.
     ///
@@ -277,12 +277,17 @@ impl Proxy {
         &mut self,
         options: &SearchOptions<'_>,
         saved: &SavedMoves,
+        saved_events: &[Event],
     ) -> Result<(SearchResult, Vec<Event>), ProxyError> {
         self.forget_other_setup(options)?;
         with_runner(&mut self.database, options, |runner| {
             let order = saved.restore(&mut runner.policy, options.case);
             let mut results = StageResults::new(options);
-            let verdict = stages::follow_order(runner, &mut results, &order);
+            let verdict = stages::follow_order(
+                runner,
+                &mut results,
+                run::Prefix::Saved(&order, saved_events),
+            );
             let events = std::mem::take(&mut results.search.last_events);
             Ok((SearchResult::new(runner, results, verdict)?, events))
         })

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use rowlock_program::sqlite::StopLevel;
 use rowlock_scenarios::Case;
@@ -37,6 +38,11 @@ impl SavedMoves {
             schedules_parses: !policy.unscheduled.parses,
             order: order.clone(),
         }
+    }
+
+    /// Returns the kind of each fault among the moves.
+    pub fn faults(&self) -> Vec<FaultKind> {
+        Vec::from_iter(self.order.iter().filter_map(|(_, chosen)| chosen.fault()))
     }
 
     /// Applies the settings to `policy`, and returns the moves up to the first one of a process that

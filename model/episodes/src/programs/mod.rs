@@ -1,6 +1,7 @@
 //! The decisions about running programs that every [testbed](crate::testbed) must make in the same way.
 
 mod excuse;
+pub mod likeness;
 mod missed_polls;
 mod producer;
 mod script;

@@ -107,6 +107,9 @@ impl Episode<'_> {
                 continue;
             }
             let enabled = self.enabled();
+            if self.take_added_step(&enabled)? {
+                continue;
+            }
             let has_steps = !enabled.is_empty();
             let candidates = self.candidates(enabled, &round);
             let patience = if self.run.is_busy {

@@ -9,6 +9,7 @@
 //! * `recording` takes a step, and records its effects in the history.
 //! * `sites` finds the place of a step, and `forecast` guesses its effect if the testbed cannot foresee that.
 //! * `statements` collects the SQL that the workers send.
+//! * `trail` notes the places of the steps of a replay.
 
 mod agenda;
 mod disruption;
@@ -20,7 +21,10 @@ mod rules;
 mod sites;
 mod state;
 mod statements;
+mod trail;
 mod victims;
+
+use std::collections::BTreeSet;
 
 use rowlock_model::schedule::Choice;
 use rowlock_model::work;
@@ -28,6 +32,7 @@ use rowlock_model::work;
 use self::episode::Grace;
 use self::state::{Episode, Run, Stop, entry};
 use self::statements::Statements;
+pub(crate) use self::trail::Trail;
 use crate::history::{Ending, Record};
 use crate::judge::Judge;
 use crate::plan::Plan;
@@ -43,6 +48,8 @@ pub(crate) struct Runner<'a> {
     pub(crate) statements: Statements,
     /// The greatest number of steps in one episode.
     pub(crate) steps_max: usize,
+    /// In a replay, the [added statements](Trail::added_sites) of the next runs, each of which then leaves a trail.
+    pub(crate) added_sites: Option<BTreeSet<u64>>,
     grace: Grace,
     run: Run,
 }
@@ -61,6 +68,7 @@ impl<'a> Runner<'a> {
             testbed,
             statements: Statements::default(),
             steps_max,
+            added_sites: None,
             grace: Grace {
                 for_job: end..end.saturating_add(grace_steps),
                 for_horizon: end..end.saturating_add(horizon_steps),
@@ -76,6 +84,10 @@ impl<'a> Runner<'a> {
         judge.record(entry(self.testbed, Record::Restored(number)));
         self.statements.retain_open(|_| false);
         self.run = Run::new(self.testbed);
+        self.run.trail = self.added_sites.clone().map(|added_sites| Trail {
+            added_sites,
+            ..Trail::default()
+        });
         let mut started = self.testbed.check_invariants();
         if number > 0 {
             let offset = Choice::Advance(i64::from(number) * START_OFFSET);
@@ -90,6 +102,11 @@ impl<'a> Runner<'a> {
         let Err(stop) =
             Episode::new(self.testbed, lasting, judge, plan).run(self.steps_max, &self.grace);
         self.end(stop, judge)
+    }
+
+    /// Returns the trail of the current run, which is empty outside a replay.
+    pub(crate) fn trail(&self) -> Trail {
+        self.run.trail.clone().unwrap_or_default()
     }
 
     /// Returns whether no process is [alive](Testbed::is_alive).

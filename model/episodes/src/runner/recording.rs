@@ -26,6 +26,7 @@ impl Episode<'_> {
             .effect_text()
             .and_then(|line| Some((Arc::clone(line), self.site(choice)?)));
         let has_rival = process.is_some_and(|process| self.has_rival(process));
+        let step = self.steps();
         self.effects = self.testbed.apply(choice);
         // A repetition precedes the violation of any property that has seen the same event later.
         if let Some(job) = self.effects.repeated_job {
@@ -50,6 +51,8 @@ impl Episode<'_> {
         if let Some((statement, kind)) = statement.zip(self.effects.kind) {
             self.run.forecast.note_result(statement, kind);
         }
+        let event_site = event.as_ref().map(|(_, site)| *site);
+        self.extend_trail((step, worker), statement, event_site);
         if has_written {
             self.run.forecast.note_commit();
             self.record(Record::Committed {

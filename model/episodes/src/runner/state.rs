@@ -9,6 +9,7 @@ use rowlock_model::schedule::Choice;
 use super::agenda::Agenda;
 use super::forecast::Forecast;
 use super::statements::Statements;
+use super::trail::Trail;
 use crate::history::{Ending, Entry, Record, Summary};
 use crate::judge::Judge;
 use crate::pace::Pace;
@@ -59,6 +60,8 @@ pub(super) struct Run {
     /// Whether the next deadlock with several possible victims gets one that needs a busier table.
     pub(super) is_other_victim_next: bool,
     pub(super) pace: Pace,
+    /// The places of the steps so far, if the run is a replay.
+    pub(super) trail: Option<Trail>,
 }
 
 impl Run {

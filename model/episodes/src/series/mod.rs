@@ -8,9 +8,11 @@
 //! * `excuses` repeats a run without its faults, and `horizons` looks for a late repetition with exact timers.
 //! * `failures` finds out what becomes of a job whose handler fails.
 //! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
+//! * `adaptation` repairs those episodes if the workers have changed.
 //! * `examples` keeps a passing run for each row of the table.
 //! * `profile` passes the places from the first series to the later ones.
 
+mod adaptation;
 mod attempts;
 mod backlogs;
 mod delay;
@@ -30,6 +32,7 @@ mod state;
 
 pub use self::examples::Example;
 pub use self::profile::{Remainder, WorkerProfile};
+pub use self::saved::Replayed;
 pub use self::saved_episodes::SavedEpisodes;
 pub use self::state::{Extent, OnProgress, Series};
 pub(crate) use self::state::{Failure, Gaps, Halt, SeriesRun};

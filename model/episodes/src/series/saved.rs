@@ -3,20 +3,39 @@
 //! The steps of a counterexample do not suffice for that. Those of a lost job, for example, end when
 //! its worker crashes, and a corrected worker takes the same steps before it recovers the job. The
 //! *plans* of the episodes are therefore saved. They lead an unchanged program through the same steps,
-//! and the run is then judged like any other episode.
+//! and the run is then judged like any other episode. If the program has changed, the plans are
+//! [adapted](super::adaptation) to it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use rowlock_model::fault::FaultKind;
+use rowlock_model::schedule::Event;
+use rowlock_model::work;
+
+use super::adaptation::{Repairs, Trial, Variant};
 use super::examples::{Example, Illustration};
 use super::saved_episodes::SavedEpisodes;
 use super::state::{Extent, Failure, Halt, Series, SeriesRun};
 use crate::catalog::job_path::{CorePoint, JobPath};
-use crate::history::Summary;
+use crate::history::{Record, Summary};
 use crate::judge::{Judgment, Unknown};
-use crate::plan::{Fault, Plan};
+use crate::plan::{Fault, Plan, Rule};
 use crate::testbed::Error;
 use crate::time::FINAL_SETTLING;
+
+/// The greatest number of repairs that one replay tries. A replay that reaches it has the result of its best run.
+const REPAIRS_MAX: usize = 16;
+
+/// The run that has repeated saved episodes.
+#[derive(Debug, Default)]
+pub struct Replayed {
+    /// Its events, if it has passed or has a violation.
+    pub events: Vec<Event>,
+    /// The first fault of the saved run that has not struck in this one.
+    pub missed_fault: Option<FaultKind>,
+}
 
 impl SavedEpisodes {
     pub(crate) fn of(failure: &Failure, series: Series, found_in: u64) -> SavedEpisodes {
@@ -44,8 +63,27 @@ impl SavedEpisodes {
             found_in: 0,
             run: summary.number,
             needs_fault: false,
+            struck: Some(summary.faults.len()),
             plans,
         }
+    }
+
+    /// Returns the distinct kinds of the faults in the plans.
+    pub fn fault_kinds(&self) -> Vec<FaultKind> {
+        let rules = self.plans.iter().flat_map(|plan| &plan.rules);
+        let kinds = rules.filter_map(Rule::fault).map(Fault::kind);
+        Vec::from_iter(BTreeSet::from_iter(kinds))
+    }
+
+    /// Returns the first fault that has struck in the saved run, but not in the one with this `summary`.
+    fn missed_fault(&self, summary: &Summary) -> Option<FaultKind> {
+        if self.struck.is_some_and(|all| summary.faults.len() >= all) {
+            return None;
+        }
+        self.plans.iter().enumerate().find_map(|(episode, plan)| {
+            let struck = summary.faults.iter().filter(|it| it.episode == episode);
+            Some(plan.faulty_rules().nth(struck.count())?.fault()?.kind())
+        })
     }
 
     fn validate(&self) -> Result<(), &'static str> {
@@ -99,10 +137,16 @@ impl FromStr for SavedEpisodes {
 impl SeriesRun<'_> {
     /// Runs the `saved` episodes, and subjects a failure to the controls that the judge asks for. Like a sweep,
     /// it [allows for limited attempts](Self::has_limited_attempts), because a fix may have added such a limit.
+    /// If the events of the saved `order` are given, the episodes are adapted to the changes of the workers.
     ///
     /// # Errors
     /// Returns the failure, or the reason why the episodes cannot be judged.
-    pub(crate) fn repeat(&mut self, saved: &SavedEpisodes) -> Result<(), Halt> {
+    pub(crate) fn repeat(
+        &mut self,
+        saved: &SavedEpisodes,
+        order: Option<&[Event]>,
+        replayed: &mut Replayed,
+    ) -> Result<(), Halt> {
         let inconclusive = |reason: &str| Err(Halt::Stopped(reason.to_owned()));
         let workers = &self.judge.roster().workers;
         let mut named = saved.plans.iter().flat_map(Plan::workers);
@@ -117,11 +161,7 @@ impl SeriesRun<'_> {
                 return inconclusive("it is for programs that exit, and these do not");
             }
         }
-        if self.accounts_for_failure(saved)? {
-            return Ok(());
-        }
-        self.judge.tally.counts.episodes = saved.found_in;
-        let judgment = self.rerun_saved(saved)?;
+        let judgment = self.rerun_adapted(saved, order, replayed)?;
         let has_passed = matches!(judgment, Judgment::Passed);
         match self.resolve(judgment) {
             Ok(()) if !has_passed => {
@@ -143,6 +183,88 @@ impl SeriesRun<'_> {
                 "a property fails when one worker runs alone, possibly for another reason",
             ),
             result => result,
+        }
+    }
+
+    /// Runs the `saved` episodes, and then their repairs, until a run fails or has followed the saved `order` with all
+    /// its faults. Otherwise the run that has come nearest to that counts. Returns the judgment of the run that counts,
+    /// which is the current one unless it has passed.
+    fn rerun_adapted(
+        &mut self,
+        saved: &SavedEpisodes,
+        order: Option<&[Event]>,
+        replayed: &mut Replayed,
+    ) -> Result<Judgment, Halt> {
+        let mut variant = Variant::new(saved);
+        let mut repairs = Repairs::default();
+        let mut best = (None, variant.clone());
+        for repairs_left in (0..=REPAIRS_MAX).rev() {
+            self.runner.added_sites = order.map(|_| variant.added_sites.clone());
+            if self.accounts_for_failure(&variant.episodes)? {
+                replayed.events = self.runner.testbed.events()?;
+                replayed.missed_fault = None;
+                return Ok(Judgment::Passed);
+            }
+            self.judge.tally.counts.episodes = saved.found_in;
+            let judgment = self.rerun_saved(&variant.episodes)?;
+            let missed_fault = saved.missed_fault(self.judge.summary());
+            let mut trial = self.trial();
+            let has_passed = matches!(judgment, Judgment::Passed);
+            let mut plans = variant.episodes.plans.iter();
+            let is_final = match judgment {
+                Judgment::Passed => false,
+                Judgment::Violated(_) | Judgment::NeedsControl(..) => true,
+                Judgment::Unknown(_) => {
+                    order.is_none()
+                        || work::is_exhausted()
+                        || plans.all(|plan| trial.unmet_triggers(plan).is_empty())
+                }
+            };
+            if is_final {
+                replayed.missed_fault = missed_fault;
+                return Ok(judgment);
+            }
+            trial.events = self.runner.testbed.events()?;
+            let events = order.unwrap_or_default();
+            let (repeated, _) = trial.agreement(events);
+            if order.is_some() {
+                repairs.add(&variant, &trial, events);
+            }
+            let merit = Some((has_passed, missed_fault.is_none(), repeated));
+            if merit > best.0 {
+                best = (merit, variant);
+                *replayed = Replayed {
+                    events: trial.events,
+                    missed_fault,
+                };
+            }
+            let is_faithful = merit == Some((true, true, events.len()));
+            match repairs.take_best() {
+                Some(next) if !is_faithful && repairs_left > 0 => variant = next,
+                _ => break,
+            }
+            self.runner.testbed.forget();
+        }
+        if let (Some((true, ..)), _) = best {
+            return Ok(Judgment::Passed);
+        }
+        let (_, variant) = best;
+        self.runner.testbed.forget();
+        self.runner.added_sites = Some(variant.added_sites);
+        Ok(self.rerun_saved(&variant.episodes)?)
+    }
+
+    /// Returns what the current run has shown, without its events.
+    fn trial(&self) -> Trial {
+        let entries = self.judge.history().entries().iter();
+        let reached = entries.filter_map(|entry| match entry.record {
+            Record::Reached { place, .. } => Some(place),
+            _ => None,
+        });
+        Trial {
+            events: Vec::new(),
+            trail: self.runner.trail(),
+            reached: reached.collect(),
         }
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::Plan;
 
 /// The episodes that lead from the setup to a violation, or to the end of an [example](super::Example). Its text is one line of JSON.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct SavedEpisodes {
     pub(super) seed: u64,
@@ -19,5 +19,8 @@ pub struct SavedEpisodes {
     pub(super) run: u32,
     /// Whether a fault is known to be necessary for the violation.
     pub(super) needs_fault: bool,
+    /// The number of faults that have struck. Version 1 of the saved orders lacks it, and all faults of the plans then count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) struck: Option<usize>,
     pub(super) plans: Vec<Plan>,
 }

@@ -29,7 +29,7 @@ use crate::backend::server_claim::{inapplicability, uninjectable_faults};
 use crate::backend::{Backend, SearchContext, with_injectable_faults};
 use crate::episodes::{self, Episodes, RealDatabase, Runner};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, real, suite};
-use crate::saved_order::{SavedOrder, inapplicable};
+use crate::saved_order::SavedOrder;
 use crate::simulation::by_fault::ByFault;
 use crate::simulation::conclusion::{Stages, conclude, has_stopped_at_violation};
 use crate::simulation::listener::{Listener, Stage};
@@ -286,7 +286,9 @@ impl Server<'_> {
         let stop = real::interruption(self.last.time_limit);
         let database = match self.open_for_episodes(&stop)? {
             Ok(database) => database,
-            Err(reason) => return Ok(inapplicable(&format!("it needs random runs, and {reason}"))),
+            Err(reason) => {
+                return Ok(saved.inapplicable(&format!("it needs random runs, and {reason}")));
+            }
         };
         let options = self.episode_options();
         let case = for_episodes(&self.original);

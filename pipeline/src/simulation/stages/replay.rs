@@ -6,7 +6,7 @@ use rowlock_model::work::Allowance;
 use rowlock_reports::Diagnostic;
 
 use super::{Attempt, CaseOutcome, Check, Next, PlanMode, Rejected, programs};
-use crate::saved_order::{Finder, SavedOrder, inapplicable};
+use crate::saved_order::{Finder, SavedOrder};
 
 impl Check<'_> {
     /// Returns what a later check needs to repeat a run of the last search.
@@ -41,7 +41,7 @@ impl Check<'_> {
             .or_else(from_variable);
         let mut needed = saved.file.schedule.plans.iter();
         if needed.any(|plan| !plan.offers_victims()) && plans != Some(PlanMode::All) {
-            return inapplicable(
+            return saved.inapplicable(
                 "it needs another query plan, and this check does not require all plans",
             );
         }
@@ -58,6 +58,7 @@ impl Check<'_> {
                 ..
             } => {
                 self.options.programs.wakeups = *wakeups;
+                self.case.bounds = saved.narrow(&self.case.bounds);
                 if self.case.has_default_clock {
                     self.case.bounds.clock = *clock;
                 }

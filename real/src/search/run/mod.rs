@@ -227,6 +227,20 @@ pub(crate) enum Prefix<'a> {
     /// statements that the fix adds. Each added statement is sent just before the original
     /// statement that follows it.
     BeforeRewriting(&'a [(usize, Move)]),
+    /// The prefix is that of a saved order with these events. The programs may since have
+    /// [gained](rowlock_episodes::programs::likeness::is_added) statements such as `SET`, each of which is
+    /// sent just before the next move of its process.
+    Saved(&'a [(usize, Move)], &'a [Event]),
+}
+
+impl<'a> Prefix<'a> {
+    pub(crate) fn moves(self) -> &'a [(usize, Move)] {
+        match self {
+            Prefix::Exact(moves) | Prefix::BeforeRewriting(moves) | Prefix::Saved(moves, _) => {
+                moves
+            }
+        }
+    }
 }
 
 /// When the properties that are checked at the end, such as "no job is lost", became true in a run of

@@ -4,9 +4,10 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use rowlock_episodes::programs::likeness;
 use rowlock_model::Outcome;
 use rowlock_model::leftover::LeftoverKind;
-use rowlock_model::schedule::{Event, Loss};
+use rowlock_model::schedule::{Event, Loss, ProcessId};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
@@ -159,6 +160,27 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
     all
 }
 
+/// Returns the move that sends a statement which the `saved` events lack, if one is in the way of the saved move `next`.
+/// If that move `is_possible`, only a statement on its own connection can be.
+fn gained_release(
+    run: &Execution<'_>,
+    saved: &[Event],
+    (process, next): (usize, Move),
+    is_possible: bool,
+) -> Option<(usize, Move)> {
+    let is_in_the_way = |position: usize| {
+        !is_possible
+            || matches!(next, Move::Release(at) | Move::Lose(at, _) | Move::CrashBeforeReply(at) if at == position)
+    };
+    run.connections_of(process).find_map(|at| {
+        let connection = &run.connections[at];
+        let held = connection.held.as_ref().filter(|_| !connection.is_late)?;
+        let position = run.position_of(at).filter(|it| is_in_the_way(*it))?;
+        likeness::is_added(saved, &run.events, ProcessId(process as u8), &held.step())
+            .then_some((process, Move::Release(position)))
+    })
+}
+
 /// Runs the processes in the order of a plan. The returned record has only the steps, the detected
 /// violations and the outcome; [`complete`] adds the rest. `longest_run` is the largest number of
 /// steps in an earlier run, beyond which this run is given a time limit.
@@ -170,7 +192,7 @@ pub(super) fn follow(
 ) -> Result<RunRecord, Halt> {
     let case = plan.options.case;
     let limits = plan.options.limits;
-    let (Prefix::Exact(mut prefix) | Prefix::BeforeRewriting(mut prefix)) = plan.prefix;
+    let mut prefix = plan.prefix.moves();
     let lacks_added_statements = matches!(plan.prefix, Prefix::BeforeRewriting(_));
     run.start_processes(case)?;
     run.take_step(None);
@@ -234,10 +256,17 @@ pub(super) fn follow(
             matches!(chosen, Some(Move::Release(at))
                     if run.connections[at].held.as_ref().is_some_and(|held| held.is_added))
         };
+        let gained = match (plan.prefix, prefix) {
+            (Prefix::Saved(_, saved), [first, ..]) => {
+                gained_release(run, saved, *first, is_possible(first)).filter(is_possible)
+            }
+            _ => None,
+        };
         let choice;
-        (choice, prefix) = match prefix {
-            [first, ..] if lacks_added_statements && is_added(first) => (*first, prefix),
-            [first, rest @ ..] if is_possible(first) => (*first, rest),
+        (choice, prefix) = match (gained, prefix) {
+            (Some(gained), _) => (gained, prefix),
+            (_, [first, ..]) if lacks_added_statements && is_added(first) => (*first, prefix),
+            (_, [first, rest @ ..]) if is_possible(first) => (*first, rest),
             _ => (default, &[][..]),
         };
         let chosen = choice

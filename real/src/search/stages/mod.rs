@@ -54,7 +54,7 @@ use self::locate::locate;
 use self::reproduce::{is_artifact, reproduce};
 pub(super) use self::results::StageResults;
 pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
-use super::run::{Order, Prefix, Processes, Runner, optional};
+use super::run::{Prefix, Processes, Runner, optional};
 use crate::halt::{Halt, ProxyError};
 
 /// Searches a case. The findings after which the search has continued are stored in `results`. The
@@ -127,13 +127,11 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
 pub(super) fn follow_order(
     runner: &mut dyn Runner,
     results: &mut StageResults<'_>,
-    order: &Order,
+    order: Prefix<'_>,
 ) -> Result<Verdict, Halt> {
     results.run_serial_then(runner, |runner, results| {
         results.serial.perturb(runner, results.options.case)?;
-        let all = results
-            .search
-            .run(runner, &mut results.serial, Prefix::Exact(order))?;
+        let all = results.search.run(runner, &mut results.serial, order)?;
         let Some(worst) = all.into_iter().min_by_key(Counterexample::kind) else {
             return Ok(Verdict::Incomplete(IncompleteReason::OneSchedule));
         };

@@ -241,7 +241,7 @@ impl<'a> Search<'a> {
         serial: &mut SerialRuns,
         prefix: Prefix<'_>,
     ) -> Result<Vec<Counterexample>, Halt> {
-        let (Prefix::Exact(moves) | Prefix::BeforeRewriting(moves)) = prefix;
+        let moves = prefix.moves();
         // Once some faults have left a job unfinished, finishing it in other runs would prove nothing.
         let options = &SearchOptions {
             finishes_jobs: !self.parts.has_unfinished_job(moves),

@@ -1,17 +1,24 @@
 //! Runs external programs in the order of a counterexample that an earlier check has saved.
 //!
 //! The programs may have changed since then. Each step is therefore checked against the bounds, so
-//! that a violation is one that a search could report too.
+//! that a violation is one that a search could report too. A saved step is recognized by its
+//! [likeness], because the numbers of a program's requests change with each statement that it gains.
 
+use rowlock_episodes::programs::likeness;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::preemption::PausePoint;
-use rowlock_model::schedule::{Choice, Event, Schedule};
+use rowlock_model::schedule::{Choice, Event, ProcessId, RequestId, Schedule, Statement};
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{Outcome, work};
 
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
-use crate::state::global::PathAbort;
+use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::programs::START_REQUEST;
+use crate::state::trie::{Action, Pending};
+
+/// The greatest number of added steps between two saved ones. A program may send pings forever.
+const ADDED_STEPS_MAX: usize = 64;
 
 impl Explorer {
     /// Follows `saved` for as long as the processes and the bounds permit, with at most `delays`
@@ -56,7 +63,7 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// Returns the events of `saved` up to the first one that is not permitted.
+    /// Returns the events that repeat `saved`, up to the first one that is not permitted.
     fn permitted_events(
         &mut self,
         saved: &Schedule,
@@ -69,15 +76,16 @@ impl ActiveExploration {
             let mut before_pause = start;
             let mut permitted = Vec::new();
             let mut is_stuck_in_pause = false;
-            for event in &saved.events {
+            let mut cursor = Cursor::new(&saved.events, self.global.state.processes.len());
+            loop {
                 if !self.global.has_pause() {
                     before_pause = self.global.mark();
                 }
-                let Some(choice) = self.permitted_choice(event) else {
-                    is_stuck_in_pause = self.global.has_pause();
+                let Some((choice, event)) = cursor.advance(&mut self.global) else {
+                    is_stuck_in_pause = !cursor.rest.is_empty() && self.global.has_pause();
                     break;
                 };
-                permitted.push(event.clone());
+                permitted.push(event);
                 match self.global.apply(choice) {
                     Ok(()) => {}
                     Err(PathAbort::Error(error)) => return Err(error),
@@ -100,21 +108,225 @@ impl ActiveExploration {
             }
         }
     }
+}
 
-    /// Returns the choice that repeats `event` in the current state, if that is permitted.
-    fn permitted_choice(&mut self, event: &Event) -> Option<Choice> {
-        if !self.global.is_permitted(event.choice) {
-            return None;
+/// A request that an external program has made, and that has not been answered.
+struct Request<'a> {
+    pending: &'a Pending,
+    /// The [number](likeness::session_number) of its session, if it uses one.
+    session: Option<u32>,
+    statement: Option<Statement>,
+}
+
+impl Request<'_> {
+    /// Returns the requests of a process. There are none unless it is a running external program.
+    fn all(global: &GlobalState, ProcessId(process): ProcessId) -> Vec<Request<'_>> {
+        let process = usize::from(process);
+        if global.state.processes[process].phase != Phase::Running
+            || !global.config.actors[process].is_external
+        {
+            return Vec::new();
         }
-        let preempted = match (event.choice.as_run(), &event.outcome) {
-            (Some(run), Some(Outcome::Pauses(Some(point @ PausePoint::Preemption(_))))) => {
-                self.global.preemption_named(run, point)
+        let node = global.node(process);
+        let requests = node.pending.iter().enumerate().map(|(at, pending)| {
+            let session = match pending.action {
+                Action::Run(local, _) | Action::Notified(local) => {
+                    let name = global.session_name(global.find_connection(process, local));
+                    Some(likeness::session_number(&name))
+                }
+                _ => None,
+            };
+            Request {
+                pending,
+                session,
+                statement: node.host_request(at).statement(),
             }
-            _ => None,
-        };
-        match preempted {
-            Some(_) if self.global.state.budget.preemptions == 0 => None,
-            _ => preempted.or(Some(event.choice)),
+        });
+        requests.collect()
+    }
+
+    /// Returns whether `event` sends something on the session of this request.
+    fn shares_session(&self, event: &Event) -> bool {
+        event.statement.is_some() && self.session == Some(likeness::session_number(&event.actor))
+    }
+
+    /// Returns whether this request repeats the saved `event` of its process.
+    fn is_like(&self, event: &Event) -> bool {
+        likeness::have_same_command(event.statement.as_ref(), self.statement.as_ref())
+            && (self.session.is_none() || self.shares_session(event))
+            && (self.statement.is_some() || self.pending.label == event.step)
+    }
+}
+
+/// A position in a saved order.
+struct Cursor<'a> {
+    /// The events that have yet to be repeated.
+    rest: &'a [Event],
+    /// For each process, by how much the numbers of its requests exceed the saved ones.
+    shifts: Vec<i64>,
+    /// The number of added steps since the last saved one.
+    added_steps: usize,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(events: &'a [Event], processes: usize) -> Cursor<'a> {
+        Cursor {
+            rest: events,
+            shifts: vec![0; processes],
+            added_steps: 0,
         }
+    }
+
+    /// Returns the next choice with its event, or `None` if the order has ended or cannot be followed.
+    fn advance(&mut self, global: &mut GlobalState) -> Option<(Choice, Event)> {
+        loop {
+            let Some(event) = self.rest.first() else {
+                // The properties of the final state need programs that have finished.
+                return self.take_added(global, |_, _, _| true);
+            };
+            if matches!(event.choice, Choice::Advance(_))
+                && let Some(added) = self.take_added(global, Cursor::was_waiting)
+            {
+                return Some(added);
+            }
+            let alike = self.counterpart(global, event, |it| it.is_like(event));
+            if let Some(step) = alike.and_then(|choice| self.take_saved(global, choice)) {
+                return Some(step);
+            }
+            // The step may have to wait for an added one of another process, as an advance of the clock does.
+            let own = likeness::process_in(event.choice);
+            let added = self.take_added(global, |_, _, process| own.is_none_or(|it| it == process));
+            if added.is_some() || alike.is_some() {
+                return added;
+            }
+            if !likeness::is_incidental_step(event) {
+                // The program sends something else instead, and its run may fail nevertheless.
+                let other = self.counterpart(global, event, |it| it.shares_session(event));
+                return self.take_saved(global, other.unwrap_or(event.choice));
+            }
+            self.rest = &self.rest[1..];
+        }
+    }
+
+    /// Returns the choice of `event` for one of the requests that `is_wanted` accepts. Of several, such as the options of a
+    /// random decision, the one with the expected number is taken. A choice that names no request of a program stays as it is.
+    fn counterpart(
+        &self,
+        global: &GlobalState,
+        event: &Event,
+        is_wanted: impl Fn(&Request<'_>) -> bool,
+    ) -> Option<Choice> {
+        let is_program = |(process, _): &(ProcessId, u32)| {
+            let actor = global.config.actors.get(usize::from(process.0));
+            actor.is_some_and(|actor| actor.is_external)
+        };
+        let Some((process, saved)) = request_in(event.choice).filter(is_program) else {
+            return Some(event.choice);
+        };
+        let expected = i64::from(saved) + self.shifts[usize::from(process.0)];
+        let requests = Request::all(global, process).into_iter().filter(is_wanted);
+        let numbers = requests.map(|request| request.pending.id);
+        let request = RequestId(numbers.min_by_key(|id| expected.abs_diff(i64::from(*id)))?);
+        Some(match event.choice {
+            Choice::LoseConnection(_, _, loss) => Choice::LoseConnection(process, request, loss),
+            _ => Choice::Step(process, request),
+        })
+    }
+
+    /// Repeats the next saved event with `choice`, if that is permitted.
+    fn take_saved(&mut self, global: &mut GlobalState, choice: Choice) -> Option<(Choice, Event)> {
+        let (saved, rest) = self.rest.split_first()?;
+        let event = Event {
+            choice,
+            ..saved.clone()
+        };
+        let permitted = permitted_choice(global, &event)?;
+        if let Some(((process, now), (_, then))) = request_in(choice).zip(request_in(saved.choice))
+        {
+            self.shifts[usize::from(process.0)] = i64::from(now) - i64::from(then);
+        }
+        self.rest = rest;
+        self.added_steps = 0;
+        Some((permitted, event))
+    }
+
+    /// Takes a permitted incidental step that the saved order lacks, if a process that `is_wanted` accepts has one.
+    fn take_added(
+        &mut self,
+        global: &mut GlobalState,
+        is_wanted: impl Fn(&Self, &GlobalState, ProcessId) -> bool,
+    ) -> Option<(Choice, Event)> {
+        let mut added = Vec::new();
+        for process in (0..self.shifts.len()).map(|at| ProcessId(at as u8)) {
+            for request in Request::all(global, process) {
+                let mut later = self.events_of(process);
+                let expected = later.find(|event| request.shares_session(event));
+                if request
+                    .statement
+                    .as_ref()
+                    .is_some_and(likeness::is_incidental)
+                    && !expected.is_some_and(|event| request.is_like(event))
+                    && is_wanted(self, global, process)
+                {
+                    added.push((process, RequestId(request.pending.id)));
+                }
+            }
+        }
+        let (process, request) = added.into_iter().find(|(process, request)| {
+            self.added_steps < ADDED_STEPS_MAX
+                && global.is_permitted(Choice::Step(*process, *request))
+        })?;
+        self.added_steps += 1;
+        self.shifts[usize::from(process.0)] += 1;
+        let event = Event {
+            choice: Choice::Step(process, request),
+            actor: "".into(),
+            step: None,
+            statement: None,
+            outcome: None,
+        };
+        Some((event.choice, event))
+    }
+
+    /// Returns whether a process was waiting for a timer or a message at this point of the saved order, and has not come
+    /// so far now. An advance of the clock would then pause that process, which the saved one has not done.
+    fn was_waiting(&self, global: &GlobalState, process: ProcessId) -> bool {
+        self.events_of(process).next().is_some_and(|event| {
+            let alike = self.counterpart(global, event, |it| it.is_like(event));
+            alike.is_none() && !likeness::is_ready_step(event)
+        })
+    }
+
+    fn events_of(&self, process: ProcessId) -> impl Iterator<Item = &'a Event> + use<'a> {
+        let events = self.rest.iter();
+        events.filter(move |event| likeness::process_in(event.choice) == Some(process))
+    }
+}
+
+/// Returns the process and the number of the request that a choice performs or loses. A late start is no request.
+fn request_in(choice: Choice) -> Option<(ProcessId, u32)> {
+    match choice {
+        Choice::Step(_, RequestId(START_REQUEST)) => None,
+        Choice::Step(process, request) | Choice::LoseConnection(process, request, _) => {
+            Some((process, request.0))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the choice that performs `event` in the current state, if that is permitted.
+fn permitted_choice(global: &mut GlobalState, event: &Event) -> Option<Choice> {
+    if !global.is_permitted(event.choice) {
+        return None;
+    }
+    let preempted = match (event.choice.as_run(), &event.outcome) {
+        (Some(run), Some(Outcome::Pauses(Some(point @ PausePoint::Preemption(_))))) => {
+            global.preemption_named(run, point)
+        }
+        _ => None,
+    };
+    match preempted {
+        Some(_) if global.state.budget.preemptions == 0 => None,
+        _ => preempted.or(Some(event.choice)),
     }
 }

@@ -246,7 +246,7 @@ impl ModelRunner {
 /// Runs an application in the order of a plan, and returns a record with its steps. In a trial of a
 /// fix, `Lock` and `Unlock` are treated as the statements that the fix has added.
 fn follow(application: &mut Application<'_>, plan: &RunPlan<'_>) -> RunRecord {
-    let (Prefix::Exact(mut prefix) | Prefix::BeforeRewriting(mut prefix)) = plan.prefix;
+    let mut prefix = plan.prefix.moves();
     let mut record = RunRecord::default();
     let mut current = application.enabled();
     record.path.is_lockstep = prefix.is_empty();
@@ -338,7 +338,7 @@ impl Runner for ModelRunner {
         let programs = self.begin(match (plan.processes, plan.prefix) {
             (processes, _) if plan.is_traced => Call::Traced(processes),
             (Processes::Usual, Prefix::Exact([])) => Call::Lockstep,
-            (Processes::Usual, Prefix::Exact(_)) => Call::Ordered,
+            (Processes::Usual, Prefix::Exact(_) | Prefix::Saved(..)) => Call::Ordered,
             (Processes::Usual, Prefix::BeforeRewriting(_)) => Call::OriginalOrder,
             (Processes::Unrecorded, _) => Call::WithoutReuse,
             other => panic!("a search has no use for {other:?}"),

@@ -1,0 +1,218 @@
+//! Adapts saved episodes to workers that have changed.
+//!
+//! A plan names a place by a digest of its statement, and chooses its steps with random numbers. A respelled statement
+//! therefore gets no fault, and an added `SET` changes the order of all later steps. Either way, the run repeats the
+//! events of the saved order until it meets the change, which shows what to *repair*:
+//!
+//! * A rule whose place was not reached is aimed at another place of the same kind. The nearest one is tried first.
+//! * An incidental statement that the saved order lacks is sent at once, outside the random order.
+//!
+//! A repaired plan has the faults of the saved one, and is judged like any other. A wrong repair thus only costs a run.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use rowlock_model::schedule::Event;
+
+use super::saved_episodes::SavedEpisodes;
+use crate::plan::{Place, PlaceKind, Plan, Trigger};
+use crate::programs::likeness;
+use crate::runner::Trail;
+
+/// Saved episodes after any number of repairs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Variant {
+    pub(super) episodes: SavedEpisodes,
+    /// See [`Trail::added_sites`].
+    pub(super) added_sites: BTreeSet<u64>,
+}
+
+/// What the run of a [`Variant`] has shown.
+#[derive(Debug, Default)]
+pub(super) struct Trial {
+    pub(super) events: Vec<Event>,
+    pub(super) trail: Trail,
+    /// The places of its rules that the workers have reached.
+    pub(super) reached: BTreeSet<Place>,
+}
+
+impl Trial {
+    /// Returns the number of `saved` events that the run has repeated, and the index of its own event that follows them.
+    /// The [added](Trail::added_steps) steps do not count.
+    pub(super) fn agreement(&self, saved: &[Event]) -> (usize, usize) {
+        let events = self.events.iter().enumerate();
+        let own = Vec::from_iter(events.filter(|(at, _)| !self.trail.added_steps.contains(at)));
+        let pairs = saved.iter().zip(&own);
+        let count = pairs
+            .take_while(|(then, (_, now))| likeness::are_alike(then, now))
+            .count();
+        let next = own.get(count).map_or(self.events.len(), |(at, _)| *at);
+        (count, next)
+    }
+
+    /// Returns the triggers of `plan` that wait for a statement or an event in vain. A fault that follows
+    /// such a fault has had no chance, and is left out.
+    pub(super) fn unmet_triggers(&self, plan: &Plan) -> Vec<Trigger> {
+        let is_unmet = |trigger: &Trigger| match *trigger {
+            Trigger::At { place, .. } => !self.reached.contains(&place),
+            Trigger::Poll { site } => self.trail.places.iter().all(|(_, it)| it.site != site),
+            _ => false,
+        };
+        let mut faults = plan.faulty_rules().map(|rule| rule.trigger);
+        let others = plan.rules.iter().filter(|rule| rule.fault().is_none());
+        let others = others.map(|rule| rule.trigger).filter(is_unmet);
+        Vec::from_iter(faults.find(is_unmet).into_iter().chain(others))
+    }
+}
+
+impl Variant {
+    pub(super) fn new(episodes: &SavedEpisodes) -> Variant {
+        Variant {
+            episodes: episodes.clone(),
+            added_sites: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the variants with one more repair, from the most likely to the least. The `trial` of this one has
+    /// left the saved order at its step `departure`.
+    fn repairs(&self, trial: &Trial, departure: usize) -> Vec<Variant> {
+        let mut places = trial.trail.places.clone();
+        places.sort_by_key(|(step, _)| step.abs_diff(departure));
+        let mut repairs = Vec::new();
+        let event = trial.events.get(departure);
+        if event.is_some_and(likeness::is_incidental_step)
+            && let Some((_, place)) = places.first().filter(|(step, _)| *step == departure)
+        {
+            let mut repaired = self.clone();
+            repaired.added_sites.insert(place.site);
+            repairs.push(repaired);
+        }
+        let plans = self.episodes.plans.iter();
+        let mut unmet = plans.map(|plan| trial.unmet_triggers(plan));
+        let unmet = unmet.find(|all| !all.is_empty()).unwrap_or_default();
+        let mut seen = BTreeSet::new();
+        places.retain(|(_, place)| seen.insert(*place));
+        for (_, place) in places {
+            repairs.extend(unmet.iter().filter_map(|old| self.aimed_at(*old, place)));
+        }
+        repairs
+    }
+
+    /// Returns the variant in which `new` replaces the place of the trigger `old`, if both are of the same kind.
+    fn aimed_at(&self, old: Trigger, new: Place) -> Option<Variant> {
+        let is_same_kind = match old.place() {
+            Some(place) => (place.program, place.kind) == (new.program, new.kind),
+            None => new.kind != PlaceKind::Event,
+        };
+        let mut variant = is_same_kind.then(|| self.clone())?;
+        let plans = &mut variant.episodes.plans;
+        for rule in plans.iter_mut().flat_map(|plan| &mut plan.rules) {
+            match &mut rule.trigger {
+                Trigger::At { place, .. } if old.place() == Some(*place) => *place = new,
+                Trigger::Poll { site } if old == (Trigger::Poll { site: *site }) => {
+                    *site = new.site;
+                }
+                _ => {}
+            }
+        }
+        let is_valid = plans.iter().all(|plan| plan.validate().is_ok());
+        is_valid.then_some(variant)
+    }
+}
+
+/// The repairs that have yet to be tried.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// Each variant, after the number of saved events that its parent has repeated and its rank among its siblings.
+    untried: Vec<((usize, Reverse<usize>), Variant)>,
+    known: Vec<Variant>,
+}
+
+impl Repairs {
+    /// Adds the repairs that the `trial` of `variant` suggests, which was to repeat the `saved` events.
+    pub(super) fn add(&mut self, variant: &Variant, trial: &Trial, saved: &[Event]) {
+        let (count, departure) = trial.agreement(saved);
+        self.known.push(variant.clone());
+        for (rank, repaired) in variant.repairs(trial, departure).into_iter().enumerate() {
+            if !self.known.contains(&repaired) {
+                self.known.push(repaired.clone());
+                self.untried.push(((count, Reverse(rank)), repaired));
+            }
+        }
+    }
+
+    /// Removes and returns the most likely repair of the run that has followed the saved order the furthest.
+    pub(super) fn take_best(&mut self) -> Option<Variant> {
+        let best = (0..self.untried.len()).max_by_key(|at| self.untried[*at].0)?;
+        Some(self.untried.remove(best).1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::{Action, Fault, Injection, Moment};
+    use crate::programs::likeness::tests::step;
+
+    fn place(site: u64, kind: PlaceKind) -> Place {
+        Place {
+            program: 0,
+            site,
+            previous: None,
+            kind,
+        }
+    }
+
+    /// Returns the variant that crashes a worker after the write with this digest.
+    fn crash_after(site: u64) -> Variant {
+        let crash = Action::Inject(Fault::new(Injection::Crash, 0));
+        let rule = Trigger::at(place(site, PlaceKind::Write), Moment::After).then(crash);
+        Variant::new(&SavedEpisodes {
+            plans: vec![Plan::with_rules(vec![rule])],
+            ..SavedEpisodes::default()
+        })
+    }
+
+    /// Returns a run of these statements. The digest of each is its index.
+    fn trial(statements: &[(&str, PlaceKind)]) -> Trial {
+        let mut trial = Trial::default();
+        for (at, (sql, kind)) in statements.iter().enumerate() {
+            trial.events.push(step(0, sql));
+            trial.trail.places.push((at, place(at as u64, *kind)));
+        }
+        trial
+    }
+
+    fn repairs(variant: &Variant, trial: &Trial, saved: &[&str]) -> Vec<Variant> {
+        let saved = Vec::from_iter(saved.iter().map(|sql| step(0, sql)));
+        let mut repairs = Repairs::default();
+        repairs.add(variant, trial, &saved);
+        Vec::from_iter(std::iter::from_fn(|| repairs.take_best()))
+    }
+
+    #[test]
+    fn a_fault_moves_to_the_places_of_its_kind_and_first_to_the_one_where_the_run_departs() {
+        let mut trial = trial(&[
+            ("UPDATE", PlaceKind::Write),
+            ("SELECT", PlaceKind::Read),
+            ("DELETE", PlaceKind::Write),
+            ("SELECT", PlaceKind::Read),
+        ]);
+        let saved = ["UPDATE", "SELECT", "DELETE", "ROLLBACK"];
+        let moved = [crash_after(2), crash_after(0)];
+        assert_eq!(repairs(&crash_after(99), &trial, &saved), moved);
+        trial.reached.insert(place(0, PlaceKind::Write));
+        assert_eq!(repairs(&crash_after(0), &trial, &saved), []);
+    }
+
+    #[test]
+    fn a_setting_is_added_only_if_the_run_departs_there() {
+        let trial = trial(&[("SET a = 1", PlaceKind::Other), ("SELECT", PlaceKind::Read)]);
+        let added = |saved| {
+            let all = repairs(&crash_after(99), &trial, saved).into_iter();
+            Vec::from_iter(all.flat_map(|variant| variant.added_sites))
+        };
+        assert_eq!(added(&["SELECT"]), [0]);
+        assert!(added(&["SET", "DELETE"]).is_empty());
+    }
+}
