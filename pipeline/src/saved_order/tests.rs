@@ -94,7 +94,7 @@ fn headers_without_a_version_are_read_and_those_of_a_later_one_are_not() {
     assert_eq!(read(""), Ok(3));
     assert_eq!(read(&format!("with version: {VERSION}\n")), Ok(3));
     // The version is examined before any header whose format may have changed.
-    let later = format!("with version: {}\nwith stage: new\n", VERSION + 1);
+    let later = format!("with version: {}\nwith wakeups: new\n", VERSION + 1);
     assert!(
         read(&later)
             .unwrap_err()

@@ -102,9 +102,12 @@ impl Order {
             start: SETTINGS,
             ..respelled.clone()
         };
+        let mut lines = self.0.lines();
+        let property = lines.find_map(|line| line.strip_prefix("property: "));
+        let violated = format!("violated: {}", property.unwrap());
         // These checks allow all faults, unlike the one that has saved the order.
         for changed in [code.clone(), respelled, renamed, with_settings, with_all] {
-            self.replay(queue(changed)).assert_says(REPEATED);
+            self.replay(queue(changed)).assert_says(&violated);
         }
     }
 }
@@ -186,7 +189,30 @@ fn a_race_of_the_search_survives_the_removal_of_a_setting() {
 }
 
 #[test]
-fn a_random_race_keeps_its_order() {
+fn a_race_of_an_episode_repeats_its_job_after_each_change() {
     let order = Order::of(queue(RACES).first_series(), "episodes");
     order.assert_survives(&RACES, RESPELLED_RACE);
+}
+
+/// Another random order is unlikely to have the same interleaving of six statements.
+#[test]
+fn added_settings_do_not_change_the_random_order_of_an_episode() {
+    let check = |start: &'static [&'static str]| {
+        let code = Code {
+            start,
+            steps: &[
+                "UPDATE tally SET last = last % 100000 * 10 + 1 WHERE $1 > 0",
+                "UPDATE tally SET last = last % 100000 * 10 + 2 WHERE $1 > 0",
+                "UPDATE tally SET last = last % 100000 * 10 + 3 WHERE $1 > 0",
+                DELETE,
+                HANDLE,
+            ],
+            ..DELETES_FIRST
+        };
+        queue(code).never("in step", "SELECT last FROM tally WHERE last = 112323")
+    };
+    let order = Order::of(check(&[]).first_series(), "episodes");
+    for start in [&SETTINGS[..1], SETTINGS] {
+        order.replay(check(start)).assert_says("violated: in step");
+    }
 }
