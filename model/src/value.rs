@@ -175,6 +175,12 @@ impl fmt::Display for Value {
             Value::Decimal(d) => write!(f, "{d}"),
             Value::Text(s) => f.write_str(s),
             Value::Bytes(b) => write!(f, "\\x{}", hex::encode(b)),
+            Value::Date(i32::MAX) | Value::Timestamp(i64::MAX) | Value::TimestampTz(i64::MAX) => {
+                f.write_str("infinity")
+            }
+            Value::Date(i32::MIN) | Value::Timestamp(i64::MIN) | Value::TimestampTz(i64::MIN) => {
+                f.write_str("-infinity")
+            }
             Value::Date(d) => f.write_str(&civil::date(i64::from(*d))),
             Value::Time(t) => f.write_str(&civil::time(*t)),
             Value::Timestamp(t) => f.write_str(&civil::timestamp(*t)),
@@ -326,6 +332,19 @@ mod tests {
         }
         assert_eq!(civil::days(1970, 1, 1), 0);
         assert_eq!(civil::days(2000, 3, 1), 11_017);
+    }
+
+    /// The spellings are those of "Special Values" in the PostgreSQL manual, section 8.5.1.4.
+    #[test]
+    fn infinite_dates_and_timestamps_print_as_words() {
+        for (days, micros, expected) in [
+            (i32::MAX, i64::MAX, "infinity"),
+            (i32::MIN, i64::MIN, "-infinity"),
+        ] {
+            assert_eq!(Value::Date(days).to_string(), expected);
+            assert_eq!(Value::Timestamp(micros).to_string(), expected);
+            assert_eq!(Value::TimestampTz(micros).to_string(), expected);
+        }
     }
 
     #[test]
