@@ -4,17 +4,18 @@ use std::fs;
 
 use crate::programs::{assert_reports, directory, rowlock};
 
+/// Rowlock cannot set the clock of MySQL, so a confirmation of this scenario would have to wait.
 const EXPIRES: &str = r#"
 title = "A lease expires before it is used"
-databases = ["postgres"]
-setup = "CREATE TABLE lease (until timestamptz)"
+databases = ["mysql"]
+setup = "CREATE TABLE lease (due datetime)"
 bounds = { clock = 1 }
 
 [[process]]
 name = "holder"
 step = [
-    { sql = "INSERT INTO lease VALUES (now() + interval '50 seconds')" },
-    { name = "use", sql = "SELECT 1 FROM lease WHERE until < now()" },
+    { sql = "INSERT INTO lease VALUES (now() + INTERVAL 50 SECOND)" },
+    { name = "use", sql = "SELECT 1 FROM lease WHERE due < now()" },
 ]
 
 [[never]]
@@ -37,7 +38,7 @@ fn a_confirmation_does_not_wait_beyond_the_time_limit() {
     assert_reports(&(code, text), 1, &expected);
 
     // A server could show it, given more time.
-    let keys = "expect.postgres = 'violated: the lease lasts'\nunconfirmable.postgres = 'no way'";
+    let keys = "expect.mysql = 'violated: the lease lasts'\nunconfirmable.mysql = 'no way'";
     let excused = format!("{keys}{EXPIRES}");
     fs::write(directory.path().join("lease.toml"), excused).unwrap();
     assert_reports(&rowlock(directory.path(), &args), 3, &["not checked"]);
@@ -46,7 +47,7 @@ fn a_confirmation_does_not_wait_beyond_the_time_limit() {
 #[test]
 fn a_confirmation_refuses_to_wait_for_more_than_two_minutes() {
     let expected = ["violated: the lease lasts", "waits for at most 120 s"];
-    let checked = confirm(&EXPIRES.replace("50 seconds", "5 minutes"));
+    let checked = confirm(&EXPIRES.replace("50 SECOND", "5 MINUTE"));
     assert_reports(&checked, 1, &expected);
 }
 

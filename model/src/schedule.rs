@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -166,6 +167,14 @@ impl From<Run> for Choice {
 }
 
 impl Choice {
+    /// Returns how far this choice advances the clock.
+    pub fn clock_advance(self) -> Duration {
+        match self {
+            Choice::Advance(micros) => Duration::from_micros(micros.max(0).unsigned_abs()),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Returns the choice as a [`Run`], if it is of a kind that can execute SQL.
     pub fn as_run(self) -> Option<Run> {
         match self {

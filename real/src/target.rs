@@ -8,6 +8,7 @@ use crate::error::UrlError;
 use crate::mysql::MySqlTarget;
 use crate::postgres::PostgresTarget;
 use crate::server::Flavor;
+use crate::server::clock::ServerClock;
 use crate::session::LiveSession;
 use crate::sqlite::{Journal, SqliteTarget};
 
@@ -62,6 +63,27 @@ impl Target {
     /// database whose name ends with `_rowlock` needs none. MySQL has no database comments, so only
     /// the name can be used there.
     pub const DISPOSABLE: &'static str = "rowlock: disposable";
+
+    /// Returns the reason, for the user, why the target is no server whose clock Rowlock can set. This
+    /// starts no server, and an installed one may still turn out to ignore that clock.
+    pub fn clock_obstacle(&self) -> Option<&'static str> {
+        match self {
+            Target::Postgres | Target::PostgresVersion(_) => ServerClock::obstacle(),
+            Target::MySql(..) => Some("Rowlock cannot set the clock of a MySQL or MariaDB server"),
+            Target::PostgresUrl(_) | Target::MySqlUrl(..) => {
+                Some("Rowlock does not change the clock of a server that it has not started")
+            }
+            Target::Sqlite(_) => Some("SQLite reads the clock of the process that it runs in"),
+        }
+    }
+
+    /// Returns the version that the target requires of a throwaway PostgreSQL server, if it names one.
+    pub(crate) fn postgres_version(&self) -> Option<&str> {
+        match self {
+            Target::PostgresVersion(version) => Some(version),
+            _ => None,
+        }
+    }
 
     /// Returns the dialect of the target.
     pub fn dialect(&self) -> Dialect {

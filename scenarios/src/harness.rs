@@ -168,7 +168,7 @@ pub trait Harness {
     /// Terminates the session on the server, by `pg_terminate_backend`, `KILL` or closing the file.
     fn terminate(&mut self, session: SessionId) -> Result<(), HarnessError>;
 
-    /// Advances the server's clock. A live harness sleeps in real time.
+    /// Advances the server's clock. A live harness sleeps in real time if it cannot set that clock.
     fn advance(&mut self, by: Duration) -> Result<(), HarnessError>;
 
     /// Runs a query on the committed state, outside the scheduled sessions.

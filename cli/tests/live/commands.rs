@@ -13,7 +13,7 @@ use rowlock_embedded::{
 use rowlock_pipeline::input::expand_paths;
 use rowlock_pipeline::run::{ScheduleFile, Source};
 use rowlock_real::server::{Installed, PostgresServer};
-use rowlock_testing::needs::{needs, needs_version};
+use rowlock_testing::needs::{needs, needs_supervisor, needs_version};
 use rowlock_testing::{deep, is_full_run, long};
 use tempfile::TempDir;
 
@@ -81,6 +81,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         ),
         long(on_postgres("starts_servers", starts_servers)),
         on_postgres("confirms_both_lock_orders", confirms_both_lock_orders),
+        needs_supervisor(on_postgres("skips_a_wait_of_a_day", skips_a_wait_of_a_day)),
     ]
 }
 
@@ -277,6 +278,29 @@ fn mirror_agrees(version: ServerVersion) -> TestResult {
 
 fn starts_servers() -> TestResult {
     expect_exit(&rowlock(&["servers", "--start"]), 0)
+}
+
+/// A confirmation and a replay both refuse to wait for a day in real time.
+fn skips_a_wait_of_a_day() -> TestResult {
+    let directory = TempDir::new()?;
+    let out = directory.path().display().to_string();
+    let file = "cli/tests/live/long_lease.toml";
+    let args = [
+        "check",
+        file,
+        "--confirm",
+        "--write-schedules",
+        &out,
+        "--format=json",
+    ];
+    let lines = json_results(&rowlock(&args), 0)?;
+    assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+
+    let schedule = format!("{out}/long_lease-postgres-read-committed.schedule");
+    let args = ["replay", &schedule, "--on=postgres", "--format=json"];
+    let lines = json_results(&rowlock(&args), 0)?;
+    assert_eq!(lines[0]["verdict"], "confirmed", "{lines:?}");
+    Ok(())
 }
 
 fn confirms_both_lock_orders() -> TestResult {

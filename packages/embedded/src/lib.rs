@@ -347,9 +347,7 @@ pub mod internals {
     pub mod confirm {
         pub use crate::confirm::replay::replay_with_retries;
         pub use crate::confirm::selected::{SelectedCase, report_case};
-        pub use crate::confirm::statements::{
-            ReplayedStatements, clock_advance, confirm_statements,
-        };
+        pub use crate::confirm::statements::{ReplayedStatements, confirm_statements, real_wait};
         pub use crate::confirm::target::{parse_target, postgres_url, target_for};
     }
 }

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock_embedded::internals::confirm::clock_advance;
 use rowlock_embedded::internals::with_default_mode;
 use rowlock_engine::limits;
 use rowlock_episodes::SavedEpisodes;
@@ -36,7 +35,7 @@ use super::{
 use crate::database::simulator;
 use crate::report::Diagnostic;
 use crate::run::check::remember_secrets;
-use crate::run::servers::{Servers, TimeLimit};
+use crate::run::servers::{REAL_WAIT_MAX, Servers, TimeLimit, expected_wait, target_for};
 use crate::run::suite::{self, OnViolation, SelectedCase};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, attempt};
 use crate::saved_order::Finder;
@@ -316,9 +315,9 @@ impl Backend for Simulator<'_> {
         let case = self.context.checked_case();
         let case = case.with_workers_of(&violation.schedule);
         let mut activity = format!("confirming a violation on {}", case.database);
-        let seconds = clock_advance(&violation.schedule).as_secs();
-        if seconds > 0 {
-            activity += &format!(", which waits for up to {seconds} s of real time");
+        let wait = expected_wait(&case, violation, &target_for(&case, None)?);
+        if (Duration::from_secs(1)..=REAL_WAIT_MAX).contains(&wait) {
+            activity += &format!(", which waits for up to {} s of real time", wait.as_secs());
         }
         self.context.progress.announce(&activity);
         let selected = SelectedCase {

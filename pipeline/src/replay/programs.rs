@@ -1,13 +1,13 @@
 //! Decides whether the statements of a saved order of programs can be replayed without the programs.
 
-use rowlock_embedded::internals::confirm::clock_advance;
+use rowlock_embedded::internals::confirm::real_wait;
 use rowlock_model::live::rough_duration_text;
-use rowlock_real::search::MAX_ADVANCE;
 use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay};
 
 use super::scripts::ReplayItem;
 use super::{ReplayOptions, Target};
 use crate::report::Diagnostic;
+use crate::run::servers::REAL_WAIT_MAX;
 use crate::saved_order::{Finder, NEEDS_PROGRAMS, text_of};
 use crate::{database, supervise};
 
@@ -17,10 +17,12 @@ pub(super) fn obstacle(item: &ReplayItem<'_>, config: &ReplayOptions) -> Option<
         return None;
     };
     let is_simulated = !matches!(Finder::read(&file.conditions).ok()?, Finder::Server { .. });
-    let wait = clock_advance(&file.schedule);
-    let reason = if wait > MAX_ADVANCE && matches!(config.target, Target::Live(_)) {
+    let sets_clock = matches!(&config.target, Target::Live(it) if it.clock_obstacle().is_none());
+    let wait = real_wait(&file.schedule, file.pooler, sets_clock);
+    let reason = if wait > REAL_WAIT_MAX && matches!(config.target, Target::Live(_)) {
         format!(
-            "a real server cannot follow this order, whose waits add up to {}",
+            "the waits of this order add up to {}, and Rowlock can skip them only on a temporary \
+             PostgreSQL without a pooler",
             rough_duration_text(wait.as_millis() as u64)
         )
     } else if let Some(reason) = text_of(&file.conditions, NEEDS_PROGRAMS) {

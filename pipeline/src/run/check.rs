@@ -4,8 +4,7 @@
 //! A confirmation replays the simulator's schedule on a real server, and compares each result. To
 //! pause a statement, the replay makes it wait for a lock, or suspends the process of a temporary
 //! server. If the order cannot be forced, the processes run freely until the violation occurs. A
-//! counterexample that would take too long in real time is repeated as episodes instead; see
-//! `live`.
+//! finding of the episodes is first repeated as episodes; see `live`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -141,7 +140,7 @@ impl<'a> Checker<'a> {
             time_limit,
             ..*options
         };
-        // Programs sleep in real time on a server, so their confirmation can take minutes.
+        // Programs sleep in real time unless the server's clock can be set, so this can take minutes.
         let is_slow = self.config.confirm && selected.case.has_programs();
         if is_slow && report.violation().is_some() && !report.status().is_success() {
             let mut early = report.clone();

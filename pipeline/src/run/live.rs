@@ -1,14 +1,12 @@
 //! Confirms a finding from an episode on a real server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use rowlock_embedded::internals::confirm::clock_advance;
 use rowlock_episodes::SavedEpisodes;
+use rowlock_model::Property;
 use rowlock_model::client_action::{ClientAction, Release};
-use rowlock_model::live::rough_duration_text;
 use rowlock_model::schedule::Event;
 use rowlock_model::work::Allowance;
-use rowlock_real::search::has_disruption;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_scenarios::replay::Confirmation;
@@ -22,10 +20,7 @@ use crate::Violation;
 use crate::backend::{Backend, for_episodes};
 use crate::episodes::{RealDatabase, Runner};
 
-/// The longest run that a real server is made to wait through.
-const CONFIRMATION_MAX: Duration = Duration::from_secs(180);
-
-/// Returns why the steps of a violation cannot show it on a server that runs in real time, if there is a reason.
+/// Returns why following the steps of a violation cannot show it, if only its episodes can.
 pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
     let fails_handler = |event: &Event| {
         matches!(
@@ -36,19 +31,15 @@ pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
     if violation.schedule.events.iter().any(fails_handler) {
         return Some("a handler is made to fail only in random runs".to_owned());
     }
-    // After an outage or a shutdown, the server can still confirm how the worker has reacted.
-    if !has_disruption(&violation.schedule.events) && case.checks_at_end(&violation.property) {
-        return Some("showing that a job is never done would take a day of real time".to_owned());
-    }
-    let length = clock_advance(&violation.schedule);
-    (length > CONFIRMATION_MAX).then(|| {
-        let length = rough_duration_text(length.as_millis() as u64);
-        format!("the run would take {length} of real time; use shorter leases to confirm it")
-    })
+    let is_endless =
+        violation.property == Property::Stalled || case.checks_at_end(&violation.property);
+    is_endless.then(|| "only random runs can show that a job is never done".to_owned())
 }
 
 impl Checker<'_> {
-    /// Like [`add_confirmation`](Self::add_confirmation), for a finding from an episode.
+    /// Like [`add_confirmation`](Self::add_confirmation), for a finding from an episode. The server first
+    /// runs the same episodes. If they do not show the violation, it follows the steps of the
+    /// counterexample, since only such a run can pause inside a statement.
     pub(super) fn add_live_confirmation(
         &mut self,
         backend: &mut dyn Backend,
@@ -56,28 +47,37 @@ impl Checker<'_> {
         spent: Duration,
         report: &mut CaseReport,
     ) {
-        let violation = report.violation().filter(|_| self.config.confirm);
-        if let Some(violation) = violation
-            && let Some(reason) = obstacle(selected.case, violation)
-        {
-            let repeated = match backend.simulated_episodes() {
-                Some(episodes) => self.repeat_episodes(selected, violation, episodes, spent),
-                None => Ok(Err("the violation has no saved random runs".to_owned())),
-            };
-            let (server, confirmation) = match repeated {
-                Ok(Ok(repeated)) => repeated,
-                Ok(Err(cause)) => (
-                    selected.case.version.to_string(),
-                    Confirmation::Unobservable(format!("{reason} ({cause})")),
-                ),
-                Err(failure) => return add_failure(report, failure),
-            };
-            report.confirmation = Some(ConfirmationReport {
-                compares_steps: false,
-                ..selected.report(violation, server, confirmation)
-            });
+        let Some(violation) = report.violation().filter(|_| self.config.confirm) else {
             return;
-        }
+        };
+        let start = Instant::now();
+        let repeated = match backend.simulated_episodes() {
+            Some(episodes) => self.repeat_episodes(selected, violation, episodes, spent),
+            None => Ok(Err("the violation has no saved random runs".to_owned())),
+        };
+        let (server, confirmation) = match (repeated, obstacle(selected.case, violation)) {
+            (Err(failure), _) => return add_failure(report, failure),
+            (Ok(Ok(answer @ (_, Confirmation::Confirmed(_)))), _) | (Ok(Ok(answer)), Some(_)) => {
+                answer
+            }
+            (Ok(Err(cause)), Some(reason)) => (
+                selected.case.version.to_string(),
+                Confirmation::Unobservable(format!("{reason} ({cause})")),
+            ),
+            (Ok(_), None) => return self.follow_steps(backend, spent + start.elapsed(), report),
+        };
+        report.confirmation = Some(ConfirmationReport {
+            compares_steps: false,
+            ..selected.report(violation, server, confirmation)
+        });
+    }
+
+    fn follow_steps(
+        &mut self,
+        backend: &mut dyn Backend,
+        spent: Duration,
+        report: &mut CaseReport,
+    ) {
         self.add_confirmation(backend, spent, report);
         // The programs have other random numbers there, and most replies are not delayed, so another
         // outcome refutes nothing.
@@ -105,9 +105,12 @@ impl Checker<'_> {
         };
         let total = Duration::from_millis(options.limits.time_ms);
         let stop = TimeLimit { total, spent }.interruption();
+        let target = target_for(&case, None)?;
+        if let Some(obstacle) = target.clock_obstacle() {
+            return Ok(Err(obstacle.to_owned()));
+        }
         let activity = format!("confirming a violation on {}", case.database);
         self.progress.announce(&activity);
-        let target = target_for(&case, None)?;
         let database = match RealDatabase::open(&case, &target, self.config.sandbox, &stop) {
             Ok(Ok(database)) => database,
             Ok(Err(reason)) => return Ok(Err(reason)),

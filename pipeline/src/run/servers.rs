@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use rowlock_embedded::internals::confirm::{self, SelectedCase, clock_advance, confirm_statements};
+use rowlock_embedded::internals::confirm::{self, SelectedCase, confirm_statements, real_wait};
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_real::proxy::{Proxy, ProxyError};
-use rowlock_real::search::{ConfirmationRun, MAX_ADVANCE};
+use rowlock_real::search::{ConfirmationRun, can_skip_waits};
 use rowlock_real::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
@@ -16,12 +16,17 @@ use rowlock_scenarios::scenario::{Body, Process};
 use crate::run::{Case, Failure};
 use crate::{Dialect, Violation, supervise};
 
+/// The longest real time for which a run waits on a server whose clock Rowlock cannot set.
+pub(crate) const REAL_WAIT_MAX: Duration = Duration::from_secs(120);
+
 /// The servers of one command, by the `Debug` form of their targets. Each starts on first use, and
 /// one that fails to start is not tried again.
 #[derive(Debug, Default)]
 pub(crate) struct Servers {
     /// The servers on which processes run through the proxy.
     pub(crate) proxies: BTreeMap<String, Result<Proxy, String>>,
+    /// The servers on which processes skip their waits. `None` stands for one whose clock cannot be set.
+    proxies_with_clock: BTreeMap<String, Result<Option<Proxy>, String>>,
     harnesses: BTreeMap<String, Result<LiveHarness, String>>,
 }
 
@@ -62,6 +67,28 @@ impl TimeLimit {
         }
     }
 
+    /// Returns the answer of a confirmation that would have to wait for `wait` in real time, if that is too long.
+    fn refuse_wait(self, wait: Duration) -> Option<ConfirmationRun> {
+        let reason = if wait > REAL_WAIT_MAX {
+            format!(
+                "the schedule advances the clock by {} s, and a confirmation waits for at most {} s \
+                 if Rowlock cannot set the clock; use shorter leases or timeouts to confirm it",
+                wait.as_secs(),
+                REAL_WAIT_MAX.as_secs()
+            )
+        } else if wait > self.left() {
+            format!(
+                "the schedule waits for {:.1} s, which the time limit of {:?} does not allow; \
+                 raise the limit to confirm it",
+                wait.as_secs_f64(),
+                self.total
+            )
+        } else {
+            return None;
+        };
+        Some(Confirmation::Inconclusive(reason).into())
+    }
+
     /// Returns a function that stops a run after Ctrl-C, or once the unused part of the time limit
     /// has passed, counted from this call.
     pub(crate) fn interruption(self) -> impl Fn() -> ControlFlow<String> {
@@ -78,6 +105,13 @@ impl TimeLimit {
     }
 }
 
+/// Returns the real time for which the confirmation of `violation` waits on `target`, as far as that is
+/// known before the server has started.
+pub(crate) fn expected_wait(case: &Case, violation: &Violation, target: &LiveTarget) -> Duration {
+    let sets_clock = target.clock_obstacle().is_none() && can_skip_waits(case);
+    real_wait(&violation.schedule, case.pooler, sets_clock)
+}
+
 impl Servers {
     /// Reruns a counterexample of the simulator. Also returns the outcome of each event that ran.
     pub(crate) fn confirm(
@@ -90,37 +124,14 @@ impl Servers {
     ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
-        let wait = clock_advance(&violation.schedule);
-        let refusal = if wait > time.left() {
-            Some(format!(
-                "the schedule waits for {:.1} s, which the time limit of {:?} does not allow; \
-                 raise the limit to confirm it",
-                wait.as_secs_f64(),
-                time.total
-            ))
-        } else if wait > MAX_ADVANCE && selected.has_schedules() {
-            // This limit is checked in advance only for the replay of a schedule. A run through the
-            // proxy has the same limit, but enforces it itself, because it may be able to skip a
-            // wait.
-            Some(format!(
-                "the schedule advances the clock by {} s, and a confirmation waits for at most {} s; \
-                 use shorter leases or timeouts to confirm it",
-                wait.as_secs(),
-                MAX_ADVANCE.as_secs()
-            ))
-        } else {
-            None
-        };
-        let (server, run) = if let Some(reason) = refusal {
-            (
-                case.version.to_string(),
-                Confirmation::Inconclusive(reason).into(),
-            )
-        } else if selected.has_schedules() {
-            self.replay(selected, violation, &target, sandbox, time)?
-        } else {
-            self.run_processes(case, violation, program_seed, &target, sandbox, time)?
-        };
+        let (server, run) =
+            if let Some(refusal) = time.refuse_wait(expected_wait(case, violation, &target)) {
+                (case.version.to_string(), refusal)
+            } else if selected.has_schedules() {
+                self.replay(selected, violation, &target, sandbox, time)?
+            } else {
+                self.run_processes(case, violation, program_seed, &target, sandbox, time)?
+            };
         let report = ConfirmationReport {
             ignored: run.ignored,
             ..selected.report(violation, server, run.confirmation)
@@ -138,9 +149,20 @@ impl Servers {
         sandbox: Sandbox,
         time: TimeLimit,
     ) -> Result<(String, ConfirmationRun), Failure> {
-        let proxy = get_or_open(&mut self.proxies, target, |target| {
-            Proxy::open(target, sandbox)
-        })?;
+        let wait = real_wait(&violation.schedule, case.pooler, false);
+        let mut with_clock = None;
+        if expected_wait(case, violation, target) < wait {
+            let open =
+                |target: &LiveTarget| Proxy::open_with_clock(target, sandbox).map(Result::ok);
+            with_clock = get_or_open(&mut self.proxies_with_clock, target, open)?.as_mut();
+        }
+        let proxy = match (with_clock, time.refuse_wait(wait)) {
+            (Some(proxy), _) => proxy,
+            (None, Some(refusal)) => return Ok((case.version.to_string(), refusal)),
+            (None, None) => get_or_open(&mut self.proxies, target, |target| {
+                Proxy::open(target, sandbox)
+            })?,
+        };
         let server_ids = server_ids_in(case.database, &violation.schedule);
         let stop = time.interruption();
         let confirmation = match proxy.confirm(case, violation, &server_ids, program_seed, &stop) {
@@ -168,6 +190,14 @@ impl Servers {
         let harness = get_or_open(&mut self.harnesses, target, |target| {
             LiveHarness::open_with(target, sandbox)
         })?;
+        let wait = real_wait(
+            &violation.schedule,
+            case.pooler,
+            harness.has_settable_clock(),
+        );
+        if let Some(refusal) = time.refuse_wait(wait) {
+            return Ok((case.version.to_string(), refusal));
+        }
         let start = Instant::now();
         let mut replayed = confirm_statements(harness, selected, violation, time.left())
             .map_err(|error| Failure::Environment(error.message))?;

@@ -23,6 +23,7 @@ use rowlock_mysql_packets::Inbox;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::error::from_io;
+use crate::halt::Halt;
 use crate::postgres::PostgresTarget;
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Message, Reader, Splitter};
@@ -38,6 +39,15 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The maximum time that a checked statement may run without completing or blocking.
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the reason to stop a run in which a statement has exceeded [`STATEMENT_TIMEOUT`].
+pub(crate) fn slow_statement() -> Halt {
+    Halt::Limit(format!(
+        "a statement ran for {} s without finishing or waiting for a lock; make it faster, for \
+         example by starting from fewer rows",
+        STATEMENT_TIMEOUT.as_secs()
+    ))
+}
 
 /// The maximum time to wait until a session has dropped its temporary tables and exited. Its database cannot be
 /// dropped before that.

@@ -22,6 +22,7 @@ mod sqlite;
 pub(crate) mod suspend;
 pub(crate) mod table_gate;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,7 +43,10 @@ use rowlock_scenarios::replay::free::FreeHarness;
 use tokio::runtime::Runtime;
 
 use crate::client::STATEMENT_TIMEOUT;
+use crate::halt::Halt;
 use crate::sandbox::Sandbox;
+use crate::server::clock::ServerClock;
+use crate::server::timers::Backend;
 use crate::server::{MySqlServer, PostgresServer};
 use crate::session::{DriverConnection, LiveSession, Pending, session_closed_error};
 use crate::target::Target;
@@ -204,11 +208,7 @@ pub(crate) fn start_postgres(
     target: &Target,
     sandbox: Sandbox,
 ) -> Result<Arc<PostgresServer>, HarnessError> {
-    let version = match target {
-        Target::PostgresVersion(version) => Some(version.as_str()),
-        _ => None,
-    };
-    let server = PostgresServer::start_with(version, sandbox);
+    let server = PostgresServer::start_with(target.postgres_version(), sandbox);
     server
         .map(Arc::new)
         .map_err(|e| harness_error(e.to_string()))
@@ -233,7 +233,10 @@ impl LiveHarness {
         let timeouts = DeadlockTimeouts::default();
         match target {
             Target::Postgres | Target::PostgresVersion(_) => {
-                LiveHarness::on_server(start_postgres(target, sandbox)?, timeouts)
+                let server =
+                    PostgresServer::start_preferring_clock(target.postgres_version(), sandbox)
+                        .map_err(|e| harness_error(e.to_string()))?;
+                LiveHarness::on_server(Arc::new(server), timeouts)
             }
             Target::PostgresUrl(target) => {
                 let runtime = runtime()?;
@@ -309,6 +312,19 @@ impl LiveHarness {
             plans: plans::ForcedPlans::default(),
             server,
             runtime,
+        }
+    }
+
+    /// Returns whether Rowlock can set the server's clock. An advance of the clock then takes no real
+    /// time, unless the sessions go through a pooler.
+    pub fn has_settable_clock(&self) -> bool {
+        self.clock().is_some()
+    }
+
+    fn clock(&self) -> Option<&ServerClock> {
+        match &self.server {
+            Server::Postgres(server) => server.server()?.clock(),
+            _ => None,
         }
     }
 
@@ -548,12 +564,16 @@ fn session_id(index: usize) -> SessionId {
     SessionId(u8::try_from(index).expect("connect() limits the number of sessions"))
 }
 
+fn clock_error(halt: Halt) -> HarnessError {
+    harness_error(halt.into_error().to_string())
+}
+
 /// Lets real time pass for a clock advance. The sessions keep running on their own threads.
 fn wait_for_clock(by: Duration) -> Result<(), HarnessError> {
     const LONGEST: Duration = Duration::from_hours(1);
     if by > LONGEST {
         return Err(HarnessError::new(format!(
-            "the schedule advances the clock by {} s, but a replay on a real server waits in real \
+            "the schedule advances the clock by {} s, but a replay on this server waits in real \
              time, and for at most an hour; use shorter leases, sleeps or timeouts",
             by.as_secs()
         )));
@@ -574,6 +594,9 @@ impl Harness for LiveHarness {
     fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         if let Server::Postgres(server) = &mut self.server {
             server.resume_all();
+        }
+        if let Some(clock) = self.clock() {
+            clock.reset().map_err(clock_error)?;
         }
         self.sessions.clear();
         self.gates = None;
@@ -754,7 +777,16 @@ impl Harness for LiveHarness {
         if let Server::Sqlite(server) = &mut self.server {
             return server.advance(by);
         }
-        wait_for_clock(by)
+        // PgBouncer has timers of its own, which follow the real time.
+        let Some(clock) = self.clock().filter(|_| self.pooled().is_none()) else {
+            return wait_for_clock(by);
+        };
+        let backends = Vec::from_iter(self.sessions.iter().map(|slot| Backend {
+            pid: slot.session.backend() as i32,
+            is_busy: slot.busy.is_some(),
+        }));
+        let proceed = || ControlFlow::Continue(());
+        clock.skip(by, &backends, &proceed).map_err(clock_error)
     }
 
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {

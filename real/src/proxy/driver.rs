@@ -25,7 +25,7 @@ use rowlock_model::client_action::{Disruption, Release};
 use rowlock_model::http::Response;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::work;
-use rowlock_program::driver::{BUSY_TIMEOUT, Pace, horizon};
+use rowlock_program::driver::{BUSY_TIMEOUT, Driven, Pace, horizon};
 use rowlock_program::{
     ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
     ServerState, SqliteFile,
@@ -508,6 +508,17 @@ impl ProgramDriver {
     /// Returns the time of day at which the program has started, in microseconds since 1970, if that is virtual.
     pub(crate) fn start_micros(&self) -> Option<i64> {
         self.environment?.wall_micros
+    }
+
+    /// Makes the program's wall clock show `micros` from its next input on, whether or not it has started.
+    /// Its monotonic clock does not move.
+    pub(super) fn set_time_of_day(&mut self, micros: i64) {
+        if let Some(environment) = &mut self.environment {
+            environment.wall_micros = Some(micros - self.elapsed.as_micros() as i64);
+        }
+        if let Some(instance) = &mut self.instance {
+            instance.set_wall_clock(micros);
+        }
     }
 
     /// Kills the program, and returns a driver that has its inputs so far. Returns `None` if it has had no input.

@@ -23,9 +23,10 @@ use super::sqlite::FileRun;
 use super::swap::Swap;
 use super::{Halt, Interrupt, Totals, check_interrupt};
 use crate::activity::Activity;
-use crate::client::{self, DbSession, STATEMENT_TIMEOUT};
+use crate::client::{self, DbSession, STATEMENT_TIMEOUT, slow_statement};
 use crate::harness::pooled::PoolController;
 use crate::harness::suspend::SuspendedBackends;
+use crate::server::clock::ServerClock;
 
 /// The maximum time that the server may take to break a deadlock.
 const DEADLOCK_WAIT: Duration = Duration::from_secs(10);
@@ -152,6 +153,9 @@ pub(crate) struct Policy {
     pub(crate) timeouts: Vec<Timeouts>,
     /// Whether the programs have virtual timers, which fire only when the caller wakes the program.
     pub(crate) controls_timers: bool,
+    /// Whether an [advance](Execution::advance) moves the running clock of the server, instead of
+    /// waiting in real time. The programs then get their time of day from that clock.
+    pub(crate) skips_waits: bool,
     /// How many sleeps of each program are skipped before it is left to [rest](Execution::is_resting).
     /// With `None`, all sleeps are skipped on SQLite, and take real time on a server.
     pub(crate) wakeups: Option<u32>,
@@ -873,15 +877,6 @@ impl<'a> Execution<'a> {
     }
 }
 
-/// Returns the reason to stop a run in which a statement has exceeded [`STATEMENT_TIMEOUT`].
-pub(super) fn slow_statement() -> Halt {
-    Halt::Limit(format!(
-        "a statement ran for {} s without finishing or waiting for a lock; make it faster, for \
-         example by starting from fewer rows",
-        STATEMENT_TIMEOUT.as_secs()
-    ))
-}
-
 /// Returns whether a query or one of its subqueries has a locking clause, which a read-only session rejects. A
 /// property can use `FOR UPDATE SKIP LOCKED` to find out which rows the processes have locked.
 fn locks_rows(sql: &str, dialect: Dialect) -> bool {
@@ -915,6 +910,8 @@ fn has_cycle(waits: &[(i32, Vec<i32>)]) -> bool {
 impl Drop for Execution<'_> {
     fn drop(&mut self) {
         self.suspended.resume(|_| true);
+        // The other runs on this server have the real time. If it cannot be set, they fail too.
+        let _ = self.skipping_clock().map(ServerClock::reset);
         let drivers = self.members.iter().filter_map(Member::driver);
         let starts = drivers.filter(|driver| driver.has_started).count() as u64;
         self.database.totals.update(|totals| Totals {

@@ -22,7 +22,6 @@ use super::driver::{Input, ProgramDriver, Reaction, Reuse, WhenIdle};
 use super::execution::{Execution, Observation, Startup};
 use super::http::Server;
 use super::mysql::script_request;
-use super::recording::now_micros;
 use super::reports::Reports;
 use super::request::Incoming;
 use super::{Halt, ProxyError, check_interrupt};
@@ -328,7 +327,7 @@ impl Execution<'_> {
                         driver.pace = Pace::EXACT;
                     }
                     driver.is_late = self.policy.late_starts.contains(&self.members.len());
-                    // The wall clock stays real, like the server's.
+                    // The wall clock is real unless the run sets the server's.
                     let seed = self.policy.seeds.get(self.members.len());
                     driver.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
                         seed,
@@ -449,6 +448,7 @@ impl Execution<'_> {
             patience if listens => patience.min(LISTENER_PATIENCE),
             patience => patience,
         };
+        let clock = self.skipping_clock();
         let member = &mut self.members[process];
         let Client::Program(driver) = &mut member.client else {
             return Ok(false);
@@ -459,6 +459,9 @@ impl Execution<'_> {
         if driver.is_late {
             member.phase = Phase::Asleep;
             return Ok(false);
+        }
+        if let Some(clock) = clock {
+            driver.set_time_of_day(clock.now());
         }
         let mut may_await_peer = driver.may_use_network();
         if let Some((now, start)) = self.virtual_time.zip(driver.start_micros()) {
@@ -591,19 +594,6 @@ impl Execution<'_> {
             return self.settle();
         }
         Ok(())
-    }
-
-    /// Waits in real time, and moves the virtual clocks of the programs that have started.
-    pub(crate) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
-        self.sleep(duration)?;
-        for member in &mut self.members {
-            if let Client::Program(driver) = &mut member.client
-                && !driver.is_late
-            {
-                driver.elapsed += duration;
-            }
-        }
-        self.settle()
     }
 
     /// Processes the next thing that a client has sent. Returns whether there was one.
@@ -843,8 +833,9 @@ impl Execution<'_> {
     }
 
     fn complete_step(&mut self, process: usize, result: &ActionResult) -> Result<(), Halt> {
+        let now = self.now_micros();
         if let Client::Script(scripted) = &mut self.members[process].client {
-            let now = || now_micros() + scripted.skew_micros;
+            let now = || now + scripted.skew_micros;
             let events = scripted.script.complete(&mut scripted.state, result, &now);
             let events = events.map_err(Halt::invalid)?.into_iter();
             self.observations
@@ -855,9 +846,10 @@ impl Execution<'_> {
 
     /// Runs a script up to its next step that needs the scheduler.
     fn advance_script(&mut self, process: usize) -> Result<(), Halt> {
+        let now = self.now_micros();
         while let Client::Script(scripted) = &mut self.members[process].client {
             check_interrupt(self.interrupt)?;
-            let now = || now_micros() + scripted.skew_micros;
+            let now = || now + scripted.skew_micros;
             let next = scripted.script.next(&mut scripted.state, &now);
             let next = next.map_err(Halt::invalid)?;
             scripted.current = Some(next.clone());

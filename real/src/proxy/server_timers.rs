@@ -1,18 +1,43 @@
-//! The timers of the sessions on a server whose [clock](ServerClock) is frozen: their timeouts, their
-//! deadlock checks, and the ends of their sleeps.
+//! Advances the time of a run, and fires the timers of the sessions on a server whose
+//! [clock](ServerClock) can be set: their timeouts, their deadlock checks, and the ends of their sleeps.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use super::connection::Connection;
-use super::execution::{Execution, slow_statement};
-use super::{Halt, check_interrupt};
-use crate::client::STATEMENT_TIMEOUT;
-use crate::server::clock::{ProcessState, ServerClock, Timers, Wakeup};
-
-/// The interval at which a server process is checked until it waits.
-const POLL_INTERVAL: Duration = Duration::from_micros(50);
+use super::Halt;
+use super::execution::Execution;
+use super::process::Member;
+use super::recording::now_micros;
+use crate::server::clock::{ServerClock, Timers};
+use crate::server::timers::Backend;
 
 impl<'a> Execution<'a> {
+    /// Moves the clocks of the server and of the programs that have started, and fires the server's
+    /// timers that become due. Waits in real time unless the run has a [virtual
+    /// time](Self::virtual_time) or [skips its waits](super::execution::Policy::skips_waits).
+    pub(crate) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
+        if let Some(now) = &mut self.virtual_time {
+            *now += duration.as_micros() as i64;
+            self.synchronize_server_clock()?;
+            self.expire_server_timers()?;
+            return self.settle();
+        }
+        match self.skipping_clock() {
+            Some(clock) => clock.skip(duration, &self.backends(), self.interrupt)?,
+            None => self.sleep(duration)?,
+        }
+        let drivers = self.members.iter_mut().filter_map(Member::driver_mut);
+        for driver in drivers.filter(|driver| !driver.is_late) {
+            driver.elapsed += duration;
+        }
+        self.settle()
+    }
+
+    /// Returns the real time of day plus the waits that the run has skipped, in microseconds since 1970.
+    pub(crate) fn now_micros(&self) -> i64 {
+        self.skipping_clock()
+            .map_or_else(now_micros, ServerClock::now)
+    }
+
     /// Returns the index of each connection whose session has a timer on the server, with the time at
     /// which its next timer is due, in microseconds since 1970. That time is always after the current
     /// one. The list is empty unless the server's clock is frozen.
@@ -25,10 +50,10 @@ impl<'a> Execution<'a> {
             return Ok(Vec::new());
         };
         let mut timers = Vec::new();
-        for (at, pid) in self.backends(|_| true) {
+        for at in self.reachable_sessions() {
             let connection = &self.connections[at];
             let is_idle = !connection.is_busy() && connection.is_idle();
-            let of_session = self.await_timers(clock, pid)?;
+            let of_session = clock.await_timers(connection.pid(), self.interrupt)?;
             // Without `idle_session_timeout`, the timer of an idle session only flushes its statistics.
             let relevant = of_session.filter(|it| !is_idle || it.has_idle_timeout);
             if let Some(time) = relevant.and_then(Timers::next) {
@@ -43,24 +68,17 @@ impl<'a> Execution<'a> {
     /// When this returns, each of those sessions is waiting again or has ended, and its messages can
     /// be read. The caller must then [`settle`](Self::settle) the run, which passes them on, and waits
     /// for the statements that have been unblocked.
-    pub(crate) fn expire_server_timers(&mut self) -> Result<(), Halt> {
-        let Some((clock, now)) = self.frozen_clock() else {
-            return Ok(());
-        };
-        let mut due = Vec::new();
-        for (at, pid) in self.backends(|_| true) {
-            let next = self.await_timers(clock, pid)?.and_then(Timers::next);
-            let time = next.filter(|time| *time <= now);
-            due.extend(time.map(|time| (time, at, pid)));
+    fn expire_server_timers(&self) -> Result<(), Halt> {
+        match self.frozen_clock() {
+            Some((clock, _)) => clock.expire_timers(&self.backends(), self.interrupt),
+            None => Ok(()),
         }
-        due.sort_unstable();
-        for (position, (_, _, pid)) in due.into_iter().enumerate() {
-            if position > 0 {
-                self.await_unblocked(clock)?;
-            }
-            self.wake_backend(clock, pid, Wakeup::Alarm)?;
-        }
-        Ok(())
+    }
+
+    /// Returns the server's clock, if the run skips its waits.
+    pub(super) fn skipping_clock(&self) -> Option<&'a ServerClock> {
+        let database = self.database;
+        database.dbms.clock().filter(|_| self.policy.skips_waits)
     }
 
     /// Returns the server's clock and its time, if it is frozen.
@@ -70,55 +88,23 @@ impl<'a> Execution<'a> {
         Some((clock, clock.frozen_time()?))
     }
 
-    /// Returns the index and the process ID of each selected connection whose backend can react.
-    fn backends(&self, is_selected: impl Fn(&Connection) -> bool) -> Vec<(usize, i32)> {
-        let can_react = |c: &Connection| {
+    /// Returns the index of each connection whose backend can react.
+    fn reachable_sessions(&self) -> Vec<usize> {
+        let can_react = |at: &usize| {
+            let c = &self.connections[*at];
             let is_open = c.backend.as_ref().is_some_and(|backend| !backend.is_closed);
             let is_suspended = self.suspended.contains(c.pid().into());
             is_open && c.pid() != 0 && !c.withholds_termination && !is_suspended
         };
-        let all = self.connections.iter().enumerate();
-        all.filter(|(_, c)| is_selected(c) && can_react(c))
-            .map(|(at, c)| (at, c.pid()))
-            .collect()
+        (0..self.connections.len()).filter(can_react).collect()
     }
 
-    /// Lets the statements that an expired timer has unblocked run as far as they can. Otherwise the
-    /// operating system would decide whether such a statement completes before its own timer fires.
-    fn await_unblocked(&self, clock: &ServerClock) -> Result<(), Halt> {
-        let busy = self.backends(Connection::is_busy);
-        // Each of them can unblock another one, which this pass may have checked already.
-        for _ in 0..busy.len() {
-            for (_, pid) in &busy {
-                self.wake_backend(clock, *pid, Wakeup::Check)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Wakes a backend, and waits until it has reacted.
-    fn wake_backend(&self, clock: &ServerClock, pid: i32, wakeup: Wakeup) -> Result<(), Halt> {
-        if clock.state(pid)? != ProcessState::Exited {
-            clock.wake(pid, wakeup)?;
-            self.await_timers(clock, pid)?;
-        }
-        Ok(())
-    }
-
-    /// Waits until a backend is waiting or has exited, and returns its timers unless it has exited.
-    fn await_timers(&self, clock: &ServerClock, pid: i32) -> Result<Option<Timers>, Halt> {
-        let start = Instant::now();
-        loop {
-            match clock.state(pid)? {
-                ProcessState::Waiting(timers) => return Ok(Some(timers)),
-                ProcessState::Exited => return Ok(None),
-                ProcessState::Running => check_interrupt(self.interrupt)?,
-            }
-            if start.elapsed() > STATEMENT_TIMEOUT {
-                return Err(slow_statement());
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+    fn backends(&self) -> Vec<Backend> {
+        let backend = |at: usize| Backend {
+            pid: self.connections[at].pid(),
+            is_busy: self.connections[at].is_busy(),
+        };
+        self.reachable_sessions().into_iter().map(backend).collect()
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! The search supports all SQL, but cannot interrupt a statement, and its scope says so. It
 //! resolves the names in each statement against the server's catalog, in order to predict which
-//! orders need no run. Only the episodes advance the clock of a server.
+//! orders need no run. It does not advance the clock of a server.
 //!
 //! # Submodules
 //!
@@ -66,7 +66,7 @@ use rowlock_scenarios::scenario::{Body, Process, StepAction};
 pub use self::confirm::episodes::has_disruption;
 use self::confirm::transcript;
 pub use self::confirm::transcript::{RecordingOptions, Transcript};
-pub use self::confirm::{ConfirmationRun, MAX_ADVANCE};
+pub use self::confirm::{ConfirmationRun, can_skip_waits};
 pub use self::episodes::{Claims, EpisodeOptions};
 use self::memory::Samples;
 pub use self::options::{

@@ -20,6 +20,9 @@
 //! `statement_timeout`, and a loop that waits for `clock_timestamp()` to change never ends. PgBouncer
 //! and the server's schedule of checkpoints keep the real time.
 //!
+//! Episodes freeze the clock. A confirmation and a replay let it run, because they pause statements and
+//! choose the victims of deadlocks with real timeouts, and only [skip](ServerClock::skip) their waits.
+//!
 //! # Why not libfaketime
 //!
 //! libfaketime 0.9.10 stops changing the time while a thread is inside `epoll_wait`. A waiting backend
@@ -160,13 +163,18 @@ impl ServerClock {
     /// Lets the clock run at real speed, starting at `micros` microseconds since 1970. Timeouts that
     /// start from now on fire by themselves.
     pub(crate) fn run_from(&self, micros: i64) -> Result<(), Halt> {
-        let real = SystemTime::now().duration_since(UNIX_EPOCH);
-        self.set((micros - real.unwrap_or_default().as_micros() as i64) * 2)
+        self.set((micros - real_micros()) * 2)
     }
 
     /// Gives the server the real time again.
-    pub(super) fn reset(&self) -> Result<(), Halt> {
+    pub(crate) fn reset(&self) -> Result<(), Halt> {
         self.set(0)
+    }
+
+    /// Returns the time that the clock shows, in microseconds since 1970.
+    pub(crate) fn now(&self) -> i64 {
+        let running = || real_micros() + (self.setting.load(Ordering::Relaxed) >> 1);
+        self.frozen_time().unwrap_or_else(running)
     }
 
     /// Returns the time at which the clock stands, or `None` if it is running.
@@ -231,6 +239,11 @@ impl ServerClock {
     fn set_flag(&self, pid: i32, field: usize, value: u8) -> io::Result<()> {
         self.file.write_all_at(&[value], offset(pid, field))
     }
+}
+
+fn real_micros() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    since.unwrap_or_default().as_micros() as i64
 }
 
 /// Returns the position in the file of a field of the entry of the process `pid`.

@@ -14,6 +14,7 @@ mod postgres;
 mod process;
 pub(crate) mod template;
 mod time_zones;
+pub(crate) mod timers;
 mod tls;
 mod untested;
 mod user;

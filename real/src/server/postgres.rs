@@ -106,8 +106,8 @@ impl PostgresServer {
         requested: Option<&str>,
         sandbox: Sandbox,
     ) -> Result<Result<PostgresServer, String>, ServerError> {
-        let server = PostgresServer::launch(&find(requested)?, TEST_SETTINGS, sandbox, true)?;
-        if server.follows_clock() == Some(true) {
+        let server = PostgresServer::start_preferring_clock(requested, sandbox)?;
+        if server.clock.is_some() {
             return Ok(Ok(server));
         }
         Ok(Err(format!(
@@ -116,6 +116,20 @@ impl PostgresServer {
              and have no space or colon in its path",
             server.binaries.display()
         )))
+    }
+
+    /// Like [`start_with`](Self::start_with), with a [clock](Self::clock) if this system allows one.
+    pub(crate) fn start_preferring_clock(
+        requested: Option<&str>,
+        sandbox: Sandbox,
+    ) -> Result<PostgresServer, ServerError> {
+        let has_library = ServerClock::obstacle().is_none();
+        let mut server =
+            PostgresServer::launch(&find(requested)?, TEST_SETTINGS, sandbox, has_library)?;
+        if server.follows_clock() != Some(true) {
+            server.clock = None;
+        }
+        Ok(server)
     }
 
     /// Returns whether the server reports the time that its clock is set to, and shows the timers of

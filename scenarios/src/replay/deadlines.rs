@@ -295,6 +295,15 @@ impl Pacer {
         left.max().unwrap_or_default()
     }
 
+    /// Records that the server's clock has advanced by `length` since `start`. If the clock was set,
+    /// less real time has passed, and the earlier events are older than that time shows.
+    pub fn record_advance(&mut self, start: Instant, length: Duration) {
+        let skipped = length.saturating_sub(start.elapsed());
+        for time in &mut self.times {
+            *time = time.checked_sub(skipped).unwrap_or(*time);
+        }
+    }
+
     /// Records that the next event, which began at `start`, is over.
     pub fn record(&mut self, start: Instant) {
         // A wait has begun at some time between the two.

@@ -2,7 +2,7 @@
 //! harness, and lets the source compare the effects with its expectation.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rowlock_model::preemption::{PauseAt, PausePoint, PointKind};
 use rowlock_model::schedule::{Choice, Event, SessionId};
@@ -137,10 +137,13 @@ fn run_event(
     sessions.set_pauses(pauses.collect())?;
     let delay = pacer.delay();
     if !delay.is_zero() {
+        let start = Instant::now();
         sessions.harness.advance(delay)?;
+        pacer.record_advance(start, delay);
     }
     let start = Instant::now();
     let mut effects = perform(sessions, choice, event.operation, event.first)?;
+    pacer.record_advance(start, choice.clock_advance());
     pacer.record(start);
     let verdict = source.verdict(number, &mut effects, sessions)?;
     Ok(Some(Step {
@@ -219,9 +222,7 @@ fn apply(
             sessions.drop_clients(&[slot])?;
             sessions.settle(first)
         }
-        (Choice::Advance(micros), Global) => {
-            sessions.advance(Duration::from_micros(micros.max(0).unsigned_abs()))
-        }
+        (Choice::Advance(_), Global) => sessions.advance(choice.clock_advance()),
         (Choice::Crash(process), Global) => {
             let is_own = |slot: &usize| sessions.entries[*slot].process == usize::from(process.0);
             let own: Vec<usize> = (0..sessions.entries.len()).filter(is_own).collect();

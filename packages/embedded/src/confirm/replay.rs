@@ -46,7 +46,7 @@ pub fn replay_with_retries(
                 check_forced(harness, simulated, script, &run)?;
                 if is_due_to_start_time(script, &run.conclusion) {
                     let reason = "the schedule must start at a particular time, such as just before \
-                                  the end of a minute, and the clock of a real server cannot be set";
+                                  the end of a minute, and a replay on a real server starts at the real time";
                     return Err(ReplayError::CannotDelay(reason.to_owned()));
                 }
             }

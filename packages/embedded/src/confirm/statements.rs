@@ -38,8 +38,8 @@ pub struct ReplayedStatements {
     pub lacks_evidence: bool,
 }
 
-/// Replays the statements of a counterexample on a real server. Each try has to wait in real time
-/// for the counterexample's clock advances, so the number of tries is limited to what fits into
+/// Replays the statements of a counterexample on a real server. If each try has to wait in real time
+/// for the counterexample's clock advances, the number of tries is limited to what fits into
 /// `time_left`.
 ///
 /// # Errors
@@ -75,14 +75,17 @@ pub fn confirm_statements(
     })
 }
 
-/// Returns how far a schedule advances the clock. A real server has to wait for that long.
-pub fn clock_advance(schedule: &Schedule) -> Duration {
-    let events = schedule.events.iter();
-    let waits = events.filter_map(|event| match event.choice {
-        rowlock_model::schedule::Choice::Advance(micros) => u64::try_from(micros).ok(),
-        _ => None,
-    });
-    Duration::from_micros(waits.fold(0, u64::saturating_add))
+/// Returns the real time for which a server waits in a schedule whose pooler has `pool_size` server
+/// connections. PgBouncer's clock cannot be set.
+pub fn real_wait(schedule: &Schedule, pool_size: u8, has_settable_clock: bool) -> Duration {
+    if has_settable_clock && pool_size == 0 {
+        return Duration::ZERO;
+    }
+    let waits = schedule
+        .events
+        .iter()
+        .map(|event| event.choice.clock_advance());
+    waits.fold(Duration::ZERO, Duration::saturating_add)
 }
 
 /// If the violated property is about events and has a query, returns that query for the replay to
@@ -139,9 +142,12 @@ fn replay_violation(
     time_left: Duration,
 ) -> Result<ConfirmationRun, ReplayError> {
     // A replay cannot be interrupted, and each try waits for the clock again.
-    let fitting = time_left
-        .as_micros()
-        .checked_div(clock_advance(&violation.schedule).as_micros());
+    let wait = real_wait(
+        &violation.schedule,
+        selected.case.pooler,
+        harness.has_settable_clock(),
+    );
+    let fitting = time_left.as_micros().checked_div(wait.as_micros());
     let max_tries = fitting.map_or(MAX_TRIES, |tries| tries.min(MAX_TRIES.into()) as u32);
     let mut file = schedule_file(selected.scenario, selected.case, violation);
     file.check = file.check.or_else(|| event_query(selected.case, violation));

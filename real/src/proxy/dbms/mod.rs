@@ -88,34 +88,18 @@ pub(super) fn open_with_clock(
     sandbox: Sandbox,
     runtime: &Runtime,
 ) -> Result<Result<Opened, String>, ProxyError> {
-    if let Some(obstacle) = clock_obstacle(target) {
-        return Ok(Err(obstacle));
+    // SQLite reads the clock of the program that it runs in.
+    if matches!(target, Target::Sqlite(_)) {
+        return open(target, sandbox, runtime).map(Ok);
     }
-    let version = match target {
-        Target::Postgres => None,
-        Target::PostgresVersion(version) => Some(version.as_str()),
-        _ => return open(target, sandbox, runtime).map(Ok),
-    };
-    match PostgresServer::start_with_clock(version, sandbox) {
+    if let Some(obstacle) = target.clock_obstacle() {
+        return Ok(Err(obstacle.to_owned()));
+    }
+    match PostgresServer::start_with_clock(target.postgres_version(), sandbox) {
         Ok(Ok(server)) => open_postgres(Arc::new(server), runtime).map(Ok),
         Ok(Err(obstacle)) => Ok(Err(obstacle)),
         Err(error) => Err(ProxyError::Server(error.to_string())),
     }
-}
-
-/// Returns the reason, for the user, why Rowlock cannot set the clock of `target`. It starts no
-/// server, so [`open_with_clock`] may find another reason.
-/// SQLite has no obstacle, because it reads the clock of the program that it runs in.
-fn clock_obstacle(target: &Target) -> Option<String> {
-    let obstacle = match target {
-        Target::Postgres | Target::PostgresVersion(_) => ServerClock::obstacle(),
-        Target::MySql(..) => Some("Rowlock cannot set the clock of a MySQL or MariaDB server"),
-        Target::PostgresUrl(_) | Target::MySqlUrl(..) => {
-            Some("Rowlock does not change the clock of a server that it has not started")
-        }
-        Target::Sqlite(_) => None,
-    };
-    obstacle.map(str::to_owned)
 }
 
 fn open_postgres(server: Arc<PostgresServer>, runtime: &Runtime) -> Result<Opened, ProxyError> {

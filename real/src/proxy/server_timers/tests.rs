@@ -2,31 +2,27 @@
 //! need a private interface. The expected errors are those of the manual ("PostgreSQL Error Codes").
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use rowlock_model::{Dialect, Isolation, Value};
 use rowlock_program::ConnectionId;
 
+use crate::harness::suspend::SuspendedBackends;
 use crate::postgres::frontend::{c_string, frame};
 use crate::proxy::database::Database;
 use crate::proxy::dbms::Handshake;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::request::{Request, RequestEnd};
+use crate::server::clock::ServerClock;
 use crate::{Sandbox, Target, server};
 
 const START: i64 = 1_900_000_000_123_456;
 const SECOND: i64 = 1_000_000;
+const HOUR: Duration = Duration::from_hours(1);
 
-/// Runs the cases on one server, since starting it takes longer than all of them.
 #[test]
 fn the_timers_of_postgres_follow_its_frozen_clock() {
-    let installed = server::installed();
-    if installed.iter().all(|s| s.dialect != Dialect::Postgres) {
-        // The tests in `tests/servers` list the missing server, or fail if it is required.
-        return;
-    }
-    let opened = Database::open_with_clock(&Target::Postgres, Sandbox::On);
-    let database = opened.unwrap().unwrap();
-    let cases: [fn(&mut Execution<'_>); 6] = [
+    let cases = [
         sleep_ends,
         lock_wait_times_out,
         idle_transaction_is_terminated,
@@ -34,15 +30,87 @@ fn the_timers_of_postgres_follow_its_frozen_clock() {
         first_waiter_of_a_deadlock_is_aborted,
         observer_does_not_wait,
     ];
+    run_cases(&cases, |clock| clock.freeze_at(START).unwrap());
+}
+
+#[test]
+fn a_skip_of_the_running_clock_has_the_effects_of_a_wait() {
+    let cases = [
+        timeouts_fire_in_order,
+        later_timeout_fires_by_itself,
+        suspended_backend_is_left_alone,
+    ];
+    run_cases(&cases, |clock| clock.run_from(START).unwrap());
+}
+
+/// Runs the cases on one server, since starting it takes longer than all of them.
+fn run_cases(cases: &[fn(&mut Execution<'_>)], start_clock: fn(&ServerClock)) {
+    let installed = server::installed();
+    if installed.iter().all(|s| s.dialect != Dialect::Postgres) {
+        // The tests in `tests/servers` list the missing server, or fail if it is required.
+        return;
+    }
+    let opened = Database::open_with_clock(&Target::Postgres, Sandbox::On);
+    let database = opened.unwrap().unwrap();
     let schema = "CREATE TABLE jobs AS SELECT 1 AS id UNION SELECT 2";
     let interrupt = || ControlFlow::Continue(());
     for case in cases {
         // From the second case on, this moves the clock backward.
-        database.dbms.clock().unwrap().freeze_at(START).unwrap();
+        start_clock(database.dbms.clock().unwrap());
         let setup = || database.dbms.run_script(&database.runtime, schema);
         database.dbms.reset(&database, &setup, true).unwrap();
         case(&mut Execution::new(&database, Policy::default(), &interrupt).unwrap());
     }
+}
+
+/// Returns a connection that waits for a lock, with a `lock_timeout` of an hour. It holds row 2.
+fn wait_for_an_hour(run: &mut Execution<'_>) -> usize {
+    let holder = connect(run);
+    let waiter = connect(run);
+    send(run, holder, "BEGIN; DELETE FROM jobs WHERE id = 1");
+    send(run, waiter, "BEGIN; DELETE FROM jobs WHERE id = 2");
+    let sql = "SET lock_timeout = '1h'; DELETE FROM jobs WHERE id = 1";
+    send(run, waiter, sql);
+    waiter
+}
+
+/// The first timeout releases the lock for which the second session waits.
+fn timeouts_fire_in_order(run: &mut Execution<'_>) {
+    let first = wait_for_an_hour(run);
+    let second = connect(run);
+    let sql = "SET lock_timeout = '2h'; DELETE FROM jobs WHERE id = 2";
+    send(run, second, sql);
+    skip(run, 3 * HOUR);
+    assert_eq!(error_code(run, first), Some("55P03"));
+    assert!(!run.connections[second].is_busy());
+    assert_eq!(error_code(run, second), None);
+}
+
+fn later_timeout_fires_by_itself(run: &mut Execution<'_>) {
+    let waiter = wait_for_an_hour(run);
+    skip(run, HOUR - Duration::from_millis(300));
+    while run.connections[waiter].is_busy() {
+        run.await_sent_requests().unwrap();
+    }
+    assert_eq!(error_code(run, waiter), Some("55P03"));
+}
+
+fn suspended_backend_is_left_alone(run: &mut Execution<'_>) {
+    let waiter = wait_for_an_hour(run);
+    let mut suspended = SuspendedBackends::default();
+    suspended
+        .set(&[run.connections[waiter].pid().into()])
+        .unwrap();
+    skip(run, 2 * HOUR);
+    assert!(run.connections[waiter].is_busy());
+}
+
+fn skip(run: &mut Execution<'_>, duration: Duration) {
+    let clock = run.database.dbms.clock().unwrap();
+    clock
+        .skip(duration, &run.backends(), run.interrupt)
+        .unwrap();
+    run.await_sent_requests().unwrap();
 }
 
 fn sleep_ends(run: &mut Execution<'_>) {

@@ -82,9 +82,6 @@ const TIMER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a notification may take to arrive.
 const NOTIFICATION_DELAY: Duration = Duration::from_millis(100);
 
-/// The longest clock advance that is waited for in real time.
-pub const MAX_ADVANCE: Duration = Duration::from_secs(120);
-
 /// The limits on repeated attempts at a schedule whose order cannot be forced on the server. The
 /// attempts stop after `MAX_ROUNDS` runs, after `ROUNDS_TIMEOUT`, or once `ENOUGH_REPRODUCTIONS`
 /// runs have shown the violation.
@@ -185,6 +182,10 @@ impl Proxy {
     /// statements that only describe the server, such as `SELECT version()`. Without a trace, their
     /// results must be equal too.
     ///
+    /// The run waits in real time for each advance of the clock, unless the proxy has been [opened with
+    /// a clock](Self::open_with_clock) and the case [allows](can_skip_waits) setting it. It ends with
+    /// the schedule, so it cannot show that a worker never does a job. Only episodes judge that.
+    ///
     /// # Errors
     /// See [`ProxyError`].
     pub fn confirm(
@@ -229,7 +230,7 @@ fn try_confirm(
         return Err(Halt::Limit(reason.to_owned()));
     }
     let points = Vec::from_iter(events.iter().filter_map(Event::preemption_point));
-    let evidence = evidence(case, violation);
+    let evidence = evidence(violation);
     let needs_endless_run = evidence == Evidence::Outcomes
         && matches!(
             violation.property.guarantee(),
@@ -362,6 +363,12 @@ fn try_confirm(
         outcomes: Vec::new(),
         ignored,
     })
+}
+
+/// Returns whether the processes of `case` can follow the clock of a server that skips their waits.
+/// PgBouncer cannot, and nor can a program without the supervisor.
+pub fn can_skip_waits(case: &Case) -> bool {
+    case.pooler == 0 && (!case.has_programs() || rowlock_program::is_supervision_available())
 }
 
 fn has_clock_jump(violation: &Violation) -> bool {
@@ -515,10 +522,8 @@ fn is_handshake(event: &Event) -> bool {
         .any(|statement| statement.is(ProtocolStep::Connect))
 }
 
-fn evidence(case: &Case, violation: &Violation) -> Evidence {
+fn evidence(violation: &Violation) -> Evidence {
     match violation.property.guarantee() {
-        // No finite run shows that a job is never done.
-        _ if episodes::is_lost_job(case, violation) => Evidence::Outcomes,
         Some(Guarantee::Serializable) => Evidence::Property,
         Some(guarantee) if !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
         _ => Evidence::Property,
@@ -551,6 +556,7 @@ fn attempt<'a>(
     let mut policy = Policy {
         late_starts: events.iter().filter_map(late_start).collect(),
         timeouts: timeouts.clone(),
+        skips_waits: has_clock_jump(violation) && can_skip_waits(case),
         ..policy(counterexample, mode)
     };
     let mut pacer = pacer(counterexample, &policy)?;
@@ -595,29 +601,11 @@ fn attempt<'a>(
             checks.expect_job(*job, at);
         }
     }
-    if violation.property == Property::Stalled {
-        let reason = follower.refute_stall(&mut checks)?;
-        drop(follower);
-        return Ok(Attempt {
-            is_violated: reason.is_none(),
-            reason,
-            is_undecided: true,
-            expired_hold: None,
-            rejected: None,
-            differences,
-        });
-    }
     for number in 0..events.len() {
         if is_violated || !follower.follow_paced(number, &mut pacer)? {
             break;
         }
         is_violated = checks.after_step(&mut follower.run)?.is_some();
-    }
-    if episodes::is_lost_job(case, violation) && follower.finish_jobs(&mut checks)? {
-        follower.differences.diverge(
-            events.len() - 1,
-            "the workers went on to finish the job".to_owned(),
-        );
     }
     let programs_wait = |e: &Event| {
         is_wake(e)
@@ -633,7 +621,7 @@ fn attempt<'a>(
     let mut reason = None;
     let mut history = None;
     let mut rejected = None;
-    if !is_violated && evidence(case, violation) == Evidence::Property {
+    if !is_violated && evidence(violation) == Evidence::Property {
         let needs_end = is_judged(violation) || is_serializable;
         let mut end = follower.drain(&mut checks)?;
         if let End::Finished = end
@@ -776,6 +764,7 @@ impl Follower<'_, '_> {
         self.run.sleep(pacer.delay())?;
         let start = Instant::now();
         let can_follow = self.follow(number)?;
+        pacer.record_advance(start, self.events[number].choice.clock_advance());
         pacer.record(start);
         Ok(can_follow)
     }
@@ -820,19 +809,7 @@ impl Follower<'_, '_> {
                 }
             }
             (Choice::Crash(id), ..) => self.run.crash(usize::from(id.0))?,
-            (Choice::Advance(micros), ..) => {
-                let duration = Duration::from_micros(micros.max(0).unsigned_abs());
-                if duration > MAX_ADVANCE {
-                    let seconds = duration.as_secs();
-                    let reason = format!(
-                        "the counterexample advances the clock by {seconds} s, which is too long \
-                         to wait on a real server; use shorter leases, sleeps or timeouts to \
-                         confirm it"
-                    );
-                    return Err(Halt::Limit(reason));
-                }
-                self.run.advance(duration)?;
-            }
+            (choice @ Choice::Advance(_), ..) => self.run.advance(choice.clock_advance())?,
             (choice, _, Some(at)) => self.follow_session(number, choice, at)?,
             (Choice::Kill(_), _, None) => {
                 self.killed.insert(Arc::clone(&event.actor));

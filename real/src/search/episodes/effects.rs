@@ -195,10 +195,7 @@ impl Run<'_> {
                 self.note_locked_time(micros);
                 self.round_time = self.now() + micros;
                 self.needs_check = true;
-                self.execution.virtual_time = Some(self.round_time);
-                self.execution.synchronize_server_clock()?;
-                self.execution.expire_server_timers()?;
-                self.execution.settle()?;
+                self.execution.advance(choice.clock_advance())?;
             }
             _ => unreachable!("the testbed does not offer {choice:?}"),
         }

@@ -363,15 +363,6 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
-    /// Returns whether all properties of the end are satisfied now, whichever property is being checked.
-    pub(crate) fn are_jobs_done(&mut self, run: &mut Execution<'_>) -> Result<bool, Halt> {
-        self.after_step(run)?;
-        let only = self.only.take();
-        let breach = self.at_end(run);
-        self.only = only;
-        Ok(breach?.is_none_or(|breach| breach.property.guarantee().is_some()))
-    }
-
     /// Returns the outcome of a run that has ended and its logged accesses, for the comparison with
     /// the serial runs. Returns `None` if there are no serial runs to compare with.
     pub(crate) fn outcome(

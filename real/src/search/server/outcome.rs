@@ -23,7 +23,7 @@ impl Execution<'_> {
     fn program_time(&self) -> i64 {
         self.file
             .as_ref()
-            .map_or_else(now_micros, FileRun::now_micros)
+            .map_or_else(|| self.now_micros(), FileRun::now_micros)
     }
 
     /// Starts to log commits, and returns the initial tables and the current time.
