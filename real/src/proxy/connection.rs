@@ -76,6 +76,7 @@ pub(crate) enum Pooled {
 ///
 /// Each request of the client is first `held` in the proxy. When it is released, it is `running` on
 /// the server, and the server's replies collect in `output` until they are passed to the client.
+/// Only the proxy sets the flags. The caller of a run uses the operations in [`holds`](super::holds).
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
     pub(crate) process: usize,
@@ -95,7 +96,7 @@ pub(crate) struct Connection {
     pub(crate) login: String,
     /// Whether the session's `deadlock_timeout` has been overridden with the value that the run's
     /// policy gives to its process.
-    pub(crate) has_scaled_check: bool,
+    pub(super) has_scaled_check: bool,
     /// The PostgreSQL database that the client has connected to, if one of the programs has created
     /// that database. `None` means the database of the setup.
     pub(crate) database: Option<String>,
@@ -110,18 +111,18 @@ pub(crate) struct Connection {
     pub(crate) pooled: Option<Pooled>,
     /// Whether the request must stay in the pooler's queue until the caller chooses a server
     /// connection for it. Otherwise it gets the first free one.
-    pub(crate) awaits_route: bool,
+    pub(super) awaits_route: bool,
     /// Whether the session was terminated while it was idle, and the proxy is hiding that from the
     /// client for now. The client finds out when it sends its next request.
-    pub(crate) withholds_termination: bool,
+    pub(super) withholds_termination: bool,
     /// Whether the client gets no reply for now, because a schedule has delayed it.
-    pub(crate) withholds_reply: bool,
+    pub(super) withholds_reply: bool,
     /// Whether an outage keeps the client from logging in.
     pub(crate) admission: Admission,
     pub(crate) held: Option<Request>,
     /// Whether the client has sent a cancel request for this connection that the proxy has not passed on.
     /// See `Execution::holds_cancellations`.
-    pub(crate) has_held_cancellation: bool,
+    pub(super) has_held_cancellation: bool,
     /// The requests to send after `held`. This queue is used while Rowlock tries a fix for a race,
     /// because a fix can add statements, such as `BEGIN`, around those of the client.
     pub(crate) queued: VecDeque<Request>,
@@ -131,11 +132,11 @@ pub(crate) struct Connection {
     pub(crate) transaction: TransactionState,
     /// Whether the client's script has ended, or its HTTP server has sent a response. If Rowlock
     /// has added a transaction in order to try a fix, that transaction ends at this point.
-    pub(crate) has_finished: bool,
+    pub(super) has_finished: bool,
     /// Whether the client has already got a connection error for the held request. The request
     /// still runs on the server later, like a statement that was in flight when the connection
     /// broke.
-    pub(crate) is_late: bool,
+    pub(super) is_late: bool,
     pub(crate) running: Option<Running>,
     /// The result or error of the last request that has completed on this connection.
     pub(crate) outcome: Option<Outcome>,
@@ -145,36 +146,36 @@ pub(crate) struct Connection {
     pub(crate) output: Vec<u8>,
     /// Whether the proxy keeps the replies in `output` from the client for now. It does so when it
     /// has split a pipeline of statements into several requests, until the last of them has run.
-    pub(crate) withholds_output: bool,
+    pub(super) withholds_output: bool,
     /// Whether the client has closed or lost the connection, or has crashed.
-    pub(crate) is_orphan: bool,
+    pub(super) is_orphan: bool,
     /// Whether the connection has ended, and a new one may take its index.
-    pub(crate) is_vacant: bool,
+    pub(super) is_vacant: bool,
     /// Whether the client is gone, but its session still holds a transaction or a lock. Closing the
     /// session would release that, so the caller chooses when it happens.
-    pub(crate) awaits_close: bool,
+    pub(super) awaits_close: bool,
     /// Whether the program has exited without closing the connection, unless that exit is
     /// [like a crash](rowlock_program::Exit::is_like_crash).
-    pub(crate) is_left_open: bool,
+    pub(super) is_left_open: bool,
     /// Whether the program's interpreter has closed the connection after the program's code had ended.
     /// Its last message then does not count as a close by the program.
     pub(super) is_closed_by_interpreter: bool,
     pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.
-    pub(crate) is_in_pipeline: bool,
+    pub(super) is_in_pipeline: bool,
     /// Whether the server skips messages until the next `Sync`, because of an error.
     pub(super) skips: bool,
-    pub(crate) listens: bool,
+    pub(super) listens: bool,
     pub(crate) settings: Settings,
     /// Whether the request runs concurrently with the other sessions. Normally the proxy waits
     /// until a request has completed or is blocked, before it lets another session proceed.
-    pub(crate) is_racing: bool,
+    pub(super) is_racing: bool,
     /// Whether the proxy has wrapped the request in a transaction block of its own, in order to
     /// pause the statement before its implicit commit, and has yet to commit that block.
-    pub(crate) defers_commit: bool,
+    pub(super) defers_commit: bool,
     /// Whether the scheduler has released at least one request of this connection in the current
     /// run.
-    pub(crate) was_released: bool,
+    pub(super) was_released: bool,
     /// The number that identifies this connection among those of its process, if the process uses a
     /// connection pool. It is assigned for each transaction, so that it does not depend on which
     /// connection the pool hands out. See `Execution::assign_number`.
@@ -265,6 +266,51 @@ impl Connection {
             peer,
             ..Connection::default()
         }
+    }
+
+    /// Returns whether the client has closed or lost the connection, or has crashed.
+    pub(crate) fn is_orphan(&self) -> bool {
+        self.is_orphan
+    }
+
+    /// Returns whether the connection has ended, and a new one may take its index.
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.is_vacant
+    }
+
+    /// Returns whether the client is gone, but its session still holds a transaction or a lock.
+    pub(crate) fn awaits_close(&self) -> bool {
+        self.awaits_close
+    }
+
+    /// Returns whether the session has run `LISTEN`.
+    pub(crate) fn listens(&self) -> bool {
+        self.listens
+    }
+
+    /// Returns whether a statement has been executed since the last `Sync`.
+    pub(crate) fn is_in_pipeline(&self) -> bool {
+        self.is_in_pipeline
+    }
+
+    /// Returns whether other sessions proceed while the request is executing.
+    pub(crate) fn is_racing(&self) -> bool {
+        self.is_racing
+    }
+
+    /// Returns whether the proxy holds a cancel request for this connection.
+    pub(crate) fn has_held_cancellation(&self) -> bool {
+        self.has_held_cancellation
+    }
+
+    /// Returns whether the replies wait for the rest of a pipeline.
+    pub(crate) fn withholds_output(&self) -> bool {
+        self.withholds_output
+    }
+
+    /// Returns whether the client has yet to learn that its idle session was terminated.
+    pub(crate) fn withholds_termination(&self) -> bool {
+        self.withholds_termination
     }
 
     /// Returns the process ID of the backend, or 0 if there is none.

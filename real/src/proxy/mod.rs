@@ -16,6 +16,7 @@ mod disruption;
 pub(crate) mod driver;
 mod dump;
 pub(crate) mod execution;
+mod holds;
 pub(crate) mod http;
 pub(crate) mod listener;
 mod live;

@@ -53,12 +53,7 @@ impl Follower<'_, '_> {
             Some(ClientAction::HoldReply) => self
                 .slowed
                 .extend(has_disruption(&self.events[number..]).then_some(process)),
-            Some(ClientAction::DeliverReply) => {
-                for at in self.run.connections_of(process) {
-                    self.run.connections[at].withholds_reply = false;
-                }
-                self.run.settle()?;
-            }
+            Some(ClientAction::DeliverReply) => self.run.release_replies(process)?,
             None if has_ended && late_start(event).is_some() => {
                 self.forget_sessions(process);
                 self.run.restart(process, false)?;

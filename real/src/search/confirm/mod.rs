@@ -866,7 +866,7 @@ impl Follower<'_, '_> {
             // The server sends notifications as soon as it can.
             Some(ClientAction::WaitForNotification) => {
                 if let Some(at) = self.sessions.get(&event.actor) {
-                    self.run.connections[*at].withholds_termination = false;
+                    self.run.reveal_termination(*at);
                 }
                 self.run.await_activity(NOTIFICATION_DELAY)?;
                 self.run.settle()?;
@@ -887,13 +887,14 @@ impl Follower<'_, '_> {
     fn follow_session(&mut self, number: usize, choice: Choice, at: usize) -> Result<(), Halt> {
         match choice {
             Choice::DetectDisconnect(_) => {
-                self.await_condition(DRAIN_TIMEOUT, |run| run.connections[at].is_orphan)?;
+                self.await_condition(DRAIN_TIMEOUT, |run| run.connections[at].is_orphan())?;
                 // The client may have sent more before it closed the connection.
-                while self.run.connections[at].is_orphan && self.run.connections[at].held.is_some()
+                while self.run.connections[at].is_orphan()
+                    && self.run.connections[at].held.is_some()
                 {
                     self.run.release(at)?;
                 }
-                if self.run.connections[at].awaits_close {
+                if self.run.connections[at].awaits_close() {
                     self.run.disconnect(at)?;
                 }
                 return Ok(());
@@ -907,14 +908,14 @@ impl Follower<'_, '_> {
             // client has no request waiting for one.
             Choice::Route(..) if !self.run.connections[at].is_queued() => return Ok(()),
             Choice::Route(_, slot) => {
-                self.run.connections[at].awaits_route = false;
+                self.run.set_awaits_route(at, false);
                 if self.run.assign_server_connection(at, Some(slot))? {
                     self.prepare_statement_pauses(number, at)?;
                 }
             }
             Choice::RunLate(_) => return self.send(number, at),
             Choice::Continue(_) => {
-                self.run.connections[at].is_racing = false;
+                self.run.set_racing(at, false);
                 self.prepare_pause(number, at)?;
                 self.pauses.proceed(&mut self.run, at)?;
             }
@@ -969,7 +970,7 @@ impl Follower<'_, '_> {
                 None => false,
             };
             let is_blocked = connection.running.iter().any(|r| !r.blockers.is_empty());
-            if resumes_later && is_blocked && connection.is_busy() && !connection.is_racing {
+            if resumes_later && is_blocked && connection.is_busy() && !connection.is_racing() {
                 late.push(i64::from(connection.pid()));
             }
         }
@@ -983,7 +984,7 @@ impl Follower<'_, '_> {
         let point = self.events[number].preemption_point();
         match self.mode {
             Mode::Forced(_) => self.pauses.select(&self.run, at, point)?,
-            Mode::Racing(_) => self.run.connections[at].is_racing = point.is_some(),
+            Mode::Racing(_) => self.run.set_racing(at, point.is_some()),
         }
         Ok(())
     }
@@ -1031,10 +1032,11 @@ impl Follower<'_, '_> {
         if self.killed.remove(&self.events[number].actor) {
             self.run.kill_session(at)?;
         }
-        let connection = &mut self.run.connections[at];
-        connection.withholds_reply |= self.slowed.remove(&connection.process);
+        if self.slowed.remove(&self.run.connections[at].process) {
+            self.run.hold_replies(at);
+        }
         let awaits_route = self.is_routed_later(number);
-        self.run.connections[at].awaits_route = awaits_route;
+        self.run.set_awaits_route(at, awaits_route);
         if let Choice::LoseConnection(_, _, loss) = self.events[number].choice {
             // The schedule loses the connection during its handshake, which the real client has
             // already completed. Losing its first request before it arrives is the closest
@@ -1045,8 +1047,8 @@ impl Follower<'_, '_> {
                 .lose(at, if is_sent { loss } else { Loss::NotArrived });
         }
         let connection = &mut self.run.connections[at];
-        if let Some(request) = &mut connection.held
-            && connection.has_held_cancellation
+        if connection.has_held_cancellation()
+            && let Some(request) = &mut connection.held
             && is_canceled_at_start(&self.events[number..])
         {
             request.cancel_at_start();
@@ -1056,7 +1058,7 @@ impl Follower<'_, '_> {
         }
         self.run.release(at)?;
         self.pauses.end_step(&mut self.run, at)?;
-        if let (Mode::Racing(delay), true) = (self.mode, self.run.connections[at].is_racing) {
+        if let (Mode::Racing(delay), true) = (self.mode, self.run.connections[at].is_racing()) {
             std::thread::sleep(delay);
         }
         self.compare(number, at);
@@ -1196,19 +1198,8 @@ impl Follower<'_, '_> {
 
     /// Releases everything that the schedule has held back, such as reports and paused statements.
     fn lift_pauses(&mut self) -> Result<(), Halt> {
-        self.run.suspended.resume(|_| true);
-        self.run.holds_reports = false;
-        self.run.holds_cancellations = false;
-        for process in 0..self.run.members.len() {
-            self.run.release_reports(process, usize::MAX)?;
-            self.run.start_late(process)?;
-        }
+        self.run.release_everything()?;
         for at in 0..self.run.connections.len() {
-            self.run.connections[at].is_racing = false;
-            self.run.connections[at].awaits_route = false;
-            self.run.connections[at].withholds_termination = false;
-            self.run.release_cancellation(at)?;
-            self.run.connections[at].withholds_reply = false;
             self.pauses.select(&self.run, at, None)?;
             self.pauses.proceed(&mut self.run, at)?;
         }

@@ -161,7 +161,13 @@ mod tests {
         let mut has_changes = false;
         Vec::from_iter(requests.iter().map(|(tag, after)| {
             let mut connection = Connection::new(0, ConnectionId::default());
-            connection.is_in_pipeline = *after == After::Pipeline;
+            if *after == After::Pipeline {
+                // No `Sync` follows this statement.
+                connection.start(crate::proxy::request::Request {
+                    statement: Some(rowlock_model::schedule::Statement::batch("SELECT 1")),
+                    ..Default::default()
+                });
+            }
             if *after == After::Block {
                 connection.status = TransactionStatus::InTransaction;
             }

@@ -166,14 +166,14 @@ impl Run<'_> {
             Choice::Resume(_) => {
                 let (at, effects) = self.resumed.pop_front().expect("the step is possible");
                 let process = self.execution.connections[at].process;
-                if !self.execution.connections[at].is_orphan {
+                if !self.execution.connections[at].is_orphan() {
                     self.links.entry(at).or_default().is_held |=
                         std::mem::take(&mut self.instances[process].holds_next_reply);
                 }
                 return Ok(effects);
             }
             Choice::RunLate(SessionId(at)) => {
-                self.execution.connections[usize::from(at)].is_late = true;
+                self.execution.mark_late(at.into());
                 return self.execute(at.into());
             }
             Choice::DetectDisconnect(SessionId(at)) => self.execution.disconnect(at.into())?,
@@ -339,21 +339,10 @@ impl Run<'_> {
             };
             instance.missed_polls.note_reply(at, reply, self.round_time);
         }
-        let connection = &mut self.execution.connections[at];
-        connection.withholds_termination = false;
-        connection.pump();
-        if connection
-            .backend
-            .as_ref()
-            .is_none_or(|backend| backend.is_closed)
-        {
+        if self.execution.release_arrived_replies(at)? {
             instance.excuse.note_disconnect(now);
         }
-        // Only what has arrived so far is delivered.
-        connection.withholds_reply = false;
-        self.execution.flush(at)?;
-        self.execution.connections[at].withholds_reply = true;
-        self.execution.settle()
+        Ok(())
     }
 
     /// Breaks the connection `at` at its request.
@@ -473,7 +462,8 @@ impl Run<'_> {
         let connection = &self.execution.connections[at];
         let request = connection.held.as_ref()?;
         let Some(statement) = &request.statement else {
-            return (!connection.is_in_pipeline && !request.continues).then_some(PlaceKind::Other);
+            return (!connection.is_in_pipeline() && !request.continues)
+                .then_some(PlaceKind::Other);
         };
         let mut statements = sql_text::Statement::batch(&statement.sql, self.options.case.database);
         let is_inert = |it: sql_text::Statement<'_>| {
@@ -566,15 +556,11 @@ impl Run<'_> {
             resumed,
             ..
         } = self;
-        for (at, connection) in execution.connections.iter_mut().enumerate() {
-            let is_program = execution.members[connection.process].is_program();
-            connection.withholds_reply =
-                is_program && !connection.is_orphan && connection.backend.is_some();
-            if connection.is_orphan {
-                connection.is_vacant = connection.backend.is_none()
-                    && connection.running.is_none()
-                    && resumed.iter().all(|(other, _)| *other != at);
-                if connection.is_vacant {
+        execution.hold_replies_of_programs();
+        for at in 0..execution.connections.len() {
+            let connection = &execution.connections[at];
+            if connection.is_orphan() {
+                if resumed.iter().all(|(other, _)| *other != at) && execution.vacate(at) {
                     links.remove(&at);
                 }
             } else if let Some(request) = &connection.held

@@ -211,7 +211,7 @@ impl Run<'_> {
         let has_ended = matches!(event.outcome, Some(Outcome::Done(_) | Outcome::Failed(_)));
         let mut connections = self.execution.connections.iter();
         let connection = connections
-            .find(|it| has_ended && !it.is_vacant && it.label.as_ref() == Some(&event.actor))
+            .find(|it| has_ended && !it.is_vacant() && it.label.as_ref() == Some(&event.actor))
             .filter(|it| it.outcome == event.outcome);
         RecordedStep {
             // The microseconds by which requests and readings advance the clock would hide that two steps are adjacent.

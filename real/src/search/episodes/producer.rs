@@ -305,7 +305,7 @@ impl Run<'_> {
             }
             let listens = self
                 .connections(process)
-                .any(|(_, connection)| connection.listens);
+                .any(|(_, connection)| connection.listens());
             let is_stalled =
                 is_idle && self.timer(process).is_none() && !listens && producer.has_pending_line();
             return Ok(is_stalled.then(|| Err(producer.stall_message())));

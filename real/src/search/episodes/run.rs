@@ -274,7 +274,7 @@ impl<'a> Run<'a> {
     /// Iterates over the connections of `process` that it has not closed, each with its index.
     pub(super) fn connections(&self, process: usize) -> impl Iterator<Item = (usize, &Connection)> {
         let all = self.execution.connections.iter().enumerate();
-        all.filter(move |(_, connection)| connection.process == process && !connection.is_orphan)
+        all.filter(move |(_, connection)| connection.process == process && !connection.is_orphan())
     }
 
     fn has_request(&self, at: usize) -> bool {
@@ -301,8 +301,8 @@ impl<'a> Run<'a> {
 
     pub(super) fn is_open(&self, at: usize) -> bool {
         let connection = &self.execution.connections[at];
-        !connection.is_orphan
-            && !connection.withholds_termination
+        !connection.is_orphan()
+            && !connection.withholds_termination()
             && connection
                 .backend
                 .as_ref()
@@ -317,7 +317,7 @@ impl<'a> Run<'a> {
             connection: at,
             is_open: self.is_open(at),
             has_request: self.has_request(at),
-            listens: connection.listens && !self.has_request(at),
+            listens: connection.listens() && !self.has_request(at),
         }))
     }
 
@@ -349,16 +349,16 @@ impl<'a> Run<'a> {
 
     /// Returns whether the server has sent something on a connection, or has closed it, and its program is to see that.
     pub(super) fn has_input(connection: &Connection) -> bool {
-        if connection.withholds_termination {
+        if connection.withholds_termination() {
             // As on the simulator, only a client that reads from an idle session notices its end at once.
-            return connection.listens || !connection.output.is_empty();
+            return connection.listens() || !connection.output.is_empty();
         }
         let is_closed = connection
             .backend
             .as_ref()
             .is_some_and(|backend| backend.is_closed);
         connection.running.is_none()
-            && !connection.withholds_output
+            && !connection.withholds_output()
             && (is_closed || !connection.output.is_empty())
     }
 
@@ -383,15 +383,15 @@ impl<'a> Run<'a> {
                 // A `SessionId` can hold every index, because a server allows 100 connections, and indexes are reused.
                 let session = SessionId(at as u8);
                 if connection.held.is_some() {
-                    steps.push(if connection.is_orphan {
+                    steps.push(if connection.is_orphan() {
                         Choice::RunLate(session)
                     } else {
                         Step::Send(at).of(process)
                     });
-                } else if connection.awaits_close && connection.running.is_none() {
+                } else if connection.awaits_close() && connection.running.is_none() {
                     steps.push(Choice::DetectDisconnect(session));
                 }
-                if member.is_program() && !connection.is_orphan && Run::has_input(connection) {
+                if member.is_program() && !connection.is_orphan() && Run::has_input(connection) {
                     steps.push(Step::Deliver(at).of(process));
                 }
             }
@@ -414,7 +414,7 @@ impl<'a> Run<'a> {
             Command::Start | Command::StartInOutage => {
                 let mut connections = self.execution.connections_of(process);
                 !self.instances[process].is_running
-                    && connections.all(|at| self.execution.connections[at].is_vacant)
+                    && connections.all(|at| self.execution.connections[at].is_vacant())
             }
             Command::HoldReply => {
                 self.awaits_input(process)

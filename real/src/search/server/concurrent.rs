@@ -40,7 +40,7 @@ impl Execution<'_> {
         for (at, connection) in connections {
             if connection.held.is_some() {
                 moves.push((connection.process, Move::Release(at)));
-            } else if connection.awaits_close {
+            } else if connection.awaits_close() {
                 moves.push((connection.process, Move::Disconnect(at)));
             }
         }
@@ -125,7 +125,7 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
         let position = |at| run.position_of(at);
         all[process].work.extend(work.map_connection(position));
         if let Move::Release(at) = work
-            && !run.connections[at].is_orphan
+            && !run.connections[at].is_orphan()
         {
             let losses = [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning];
             let losses = losses.map(|loss| Move::Lose(at, loss).map_connection(position));

@@ -39,7 +39,7 @@ impl Execution<'_> {
     pub(crate) fn is_resting(&self, process: usize) -> bool {
         let listens = || {
             self.connections_of(process)
-                .any(|at| self.connections[at].listens)
+                .any(|at| self.connections[at].listens())
         };
         self.members[process].phase == Phase::Asleep
             && self

@@ -410,7 +410,7 @@ impl Tracer {
         let connection = &mut run.connections[at];
         // Between the parts of a pipeline, the status of the transaction is out of date, and a query
         // of the proxy would end an implicit transaction.
-        let is_in_pipeline = connection.withholds_output;
+        let is_in_pipeline = connection.withholds_output();
         let is_idle = connection.is_idle() && !is_in_pipeline;
         let can_ask = connection.is_ready() && !is_in_pipeline;
         let ask = || can_ask.then(|| run.database.dbms.isolation(connection))?;
