@@ -16,7 +16,7 @@
 //!    at a write or an event, and inject it in `runner/faults.rs`. Count it in `model/src/live.rs`.
 //!    For a fault with several stages, follow `runner/disruption.rs`.
 //! 5. Carry out the fault on both backends of the episodes, which are in
-//!    `sim/explorer/src/search/live.rs` and `real/src/search/episodes`. In
+//!    `sim/explorer/src/search/live.rs` and `real/src/episodes`. In
 //!    `pipeline/src/backend/server_claim.rs`, say in `obstacle` whether a search on a real server
 //!    can inject it too, and in `inapplicability` whether it can strike SQLite.
 //! 6. In `pipeline/tests/workers`, test a worker that loses a job only under that fault, and its

@@ -8,6 +8,8 @@
 //! * [`LiveHarness`] runs schedules, querying the server to find out which sessions are blocked.
 //! * [`proxy`] schedules the requests of unmodified programs on PostgreSQL or MySQL.
 //! * [`search`] chooses their orders, and checks the runs.
+//! * [`confirm`] runs them in the order of a counterexample of the simulator.
+//! * [`episodes`] runs the episodes of workers.
 //!
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
 //! [`Target`]). On the former, SQL runs in a [`Sandbox`]. No error message contains a password.
@@ -15,8 +17,10 @@
 mod activity;
 mod busy;
 mod client;
+pub mod confirm;
 mod connection_url;
 mod directory;
+pub mod episodes;
 mod error;
 mod halt;
 mod harness;

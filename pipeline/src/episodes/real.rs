@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_model::scope::BackendKind;
+use rowlock_real::episodes::{Claims, EpisodeOptions};
 use rowlock_real::proxy::{Interrupt, Proxy, ProxyError};
-use rowlock_real::search::{ClaimRace, Claims, EpisodeOptions};
+use rowlock_real::search::ClaimRace;
 use rowlock_real::{Sandbox, Target};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::Process;

@@ -8,7 +8,7 @@ use std::{env, io};
 
 use rowlock_model::{Guarantee, redact};
 use rowlock_program::shell_word;
-use rowlock_real::search::has_disruption;
+use rowlock_real::confirm::has_disruption;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::status::Status;
 use rowlock_scenarios::scenario::{Process, SetupStep};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use rowlock_embedded::internals::confirm::{self, SelectedCase, confirm_statements, real_wait};
 use rowlock_engine::server_ids::server_ids_in;
+use rowlock_real::confirm::{ConfirmationRun, can_skip_waits};
 use rowlock_real::proxy::{Proxy, ProxyError};
-use rowlock_real::search::{ConfirmationRun, can_skip_waits};
 use rowlock_real::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};

@@ -2,9 +2,8 @@
 //! database, and checks the runs.
 //!
 //! [`Proxy::explore`] tries every order that can affect the result, and [`Proxy::try_fix`] does the
-//! same with a candidate fix applied. [`Proxy::confirm`] repeats a counterexample of the simulator
-//! on a real server. `docs/real-servers.md` describes them for users. This file connects
-//! the submodules, configures the runs, and rejects the cases that need the simulator.
+//! same with a candidate fix applied. `docs/real-servers.md` describes them for users. This file
+//! connects the submodules, configures the runs, and rejects the cases that need the simulator.
 //!
 //! The search supports all SQL, but cannot interrupt a statement, and its scope says so. It
 //! resolves the names in each statement against the server's catalog, in order to predict which
@@ -24,10 +23,9 @@
 //! | `memory` | Recognizes that application servers which keep running remember earlier runs |
 //! | `stages` | The five stages of a search |
 //! | `server` | The runner for real processes. It drives the proxy's `Execution`, which is one run in progress |
-//! | `confirm` | Follows a counterexample of the simulator, and records serial runs for a comparison with the simulator |
-//! | `episodes` | Runs the episodes of workers |
 //! | `saved` | Writes the order of a counterexample as text |
 //! | `scope` | Describes the scope of a verdict |
+//! | `shape` | Recognizes the same statement in another run |
 //! | `stopping` | Checks that a worker has not stopped too early |
 //! | `reference` | Lists all outcomes, for the tests of the search |
 //!
@@ -35,16 +33,15 @@
 //! `stages` to use the proxy. A run can disprove an assumption of earlier runs, and `halt.rs`
 //! explains how they are then repeated.
 
-mod confirm;
-mod episodes;
 mod memory;
 mod options;
 mod reference;
 pub(crate) mod run;
 mod saved;
-mod scope;
-mod server;
-mod stages;
+pub(crate) mod scope;
+pub(crate) mod server;
+pub(crate) mod shape;
+pub(crate) mod stages;
 mod stopping;
 
 use std::sync::Arc;
@@ -63,11 +60,6 @@ use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
 
-pub use self::confirm::episodes::has_disruption;
-use self::confirm::transcript;
-pub use self::confirm::transcript::{RecordingOptions, Transcript};
-pub use self::confirm::{ConfirmationRun, can_skip_waits};
-pub use self::episodes::{Claims, EpisodeOptions};
 use self::memory::Samples;
 pub use self::options::{
     LazyTable, Orders, RacedRequest, RecordedRequest, RecordedTest, SearchLimits, SearchOptions,
@@ -405,23 +397,6 @@ impl Proxy {
         let columns = self.query(self.database.dbms.info().columns);
         let columns = columns.map_err(|error| ProxyError::Server(error.to_string()))?;
         Ok(probe::layouts(&columns))
-    }
-
-    /// Runs the processes of `case` one after another, and records their requests. If they have at
-    /// most six distinct orders, all are run. Otherwise there is one order for each distinct
-    /// process or request, in which it comes first.
-    ///
-    /// # Errors
-    /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
-    pub fn record_serial_runs(
-        &mut self,
-        case: &Case,
-        options: RecordingOptions,
-        interrupt: Interrupt<'_>,
-    ) -> Result<Vec<Transcript>, ProxyError> {
-        let runs = transcript::record(&mut self.database, case, options, interrupt);
-        self.database.recording.take();
-        runs.map_err(Halt::into_error)
     }
 
     /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the

@@ -8,7 +8,7 @@ use rowlock_scenarios::Case;
 use crate::proxy::database::Database;
 
 /// Returns the processes, the bounds and the server of a check of `case` on `database`.
-pub(super) fn scope_on(database: &Database, case: &Case) -> Scope {
+pub(crate) fn scope_on(database: &Database, case: &Case) -> Scope {
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     let is_on_sqlite = case.has_programs_on_sqlite();
     let unused = [BoundKind::Preemptions, BoundKind::Plans];

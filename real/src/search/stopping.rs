@@ -9,9 +9,9 @@ use rowlock_model::Outcome;
 use rowlock_model::schedule::{Event, StatementKind, final_outcome};
 use rowlock_program::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding};
 
-use super::confirm::shape;
 use super::run::{Processes, initial_seeds, retry};
 use super::server::ServerRunner;
+use super::shape::shape;
 use crate::halt::{Discarded, Halt};
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::process::Phase;

@@ -67,6 +67,10 @@ const FORBIDDEN_IMPORTS: &[(&str, &str, &str)] = &[
     ("sim/explorer/src", "state", "reduction"),
     ("sim/explorer/src", "state", "search"),
     ("real/src", "proxy", "search"),
+    ("real/src", "proxy", "confirm"),
+    ("real/src", "proxy", "episodes"),
+    ("real/src", "search", "confirm"),
+    ("real/src", "search", "episodes"),
 ];
 
 /// The layers of `pipeline/src/scan`. Each may import only earlier ones, and nothing from `mod.rs`.

@@ -7,7 +7,7 @@ use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Dialect, Guarantee, Property};
 use rowlock_real::LiveHarness;
-use rowlock_real::search::ConfirmationRun;
+use rowlock_real::confirm::ConfirmationRun;
 use rowlock_reports::replay::{ReplayReport, Summary};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::{Harness, HarnessError};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rowlock_model::ServerVersion;
-use rowlock_real::search::{RecordingOptions, Transcript};
+use rowlock_real::confirm::{RecordingOptions, Transcript};
 use rowlock_reports::terminal::CrossCheck;
 use rowlock_scenarios::Case;
 

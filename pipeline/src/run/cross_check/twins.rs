@@ -23,8 +23,8 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, ServerVersion,
 };
+use rowlock_real::confirm::Transcript;
 use rowlock_real::proxy::{Entry, Exchange, Table, TimedEntry};
-use rowlock_real::search::Transcript;
 use rowlock_reports::layout::truncate;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::{Comparison, describe};

@@ -15,7 +15,7 @@
 //! * This module copies the file after each write. The properties read that copy, and the
 //!   difference between two copies shows the rows that were committed.
 //! * `search/server/sqlite.rs` decides which steps conflict.
-//! * `search/episodes/sqlite` runs the episodes of workers.
+//! * `episodes/sqlite` runs the episodes of workers.
 //!
 //! Locks carry no SQL. The stack loggers of Python and Node.js supply the statements for reports.
 //! They also tell the judge which tables a program has tried to write, and whether a write has

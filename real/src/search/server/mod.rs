@@ -1,10 +1,10 @@
 //! The [`Runner`] that runs real processes on a real server, through the [proxy](crate::proxy).
 
 mod accesses;
-pub(super) mod checks;
-pub(super) mod commits;
+pub(crate) mod checks;
+pub(crate) mod commits;
 mod concurrent;
-pub(super) mod coverage;
+pub(crate) mod coverage;
 mod lazy;
 mod outcome;
 pub(super) mod polling;
@@ -28,7 +28,7 @@ use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 
 pub use self::accesses::ClaimRace;
-pub(super) use self::accesses::find_claim_race;
+pub(crate) use self::accesses::find_claim_race;
 use self::checks::Checks;
 use self::coverage::{InitialState, WriteLog};
 use self::lazy::InitialRows;
@@ -53,12 +53,12 @@ const STEP_TIMES: u32 = 7;
 /// may change the record of the run.
 type Inspect = Rc<dyn Fn(&mut Execution<'_>, &mut RunRecord) -> Result<(), Halt>>;
 
-pub(super) struct ServerRunner<'a> {
-    pub(super) database: &'a mut Database,
-    pub(super) case: &'a Case,
+pub(crate) struct ServerRunner<'a> {
+    pub(crate) database: &'a mut Database,
+    pub(crate) case: &'a Case,
     test: Option<&'a RecordedTest>,
     pub(super) policy: Policy,
-    pub(super) interrupt: Interrupt<'a>,
+    pub(crate) interrupt: Interrupt<'a>,
     /// Looks for state that application servers keep in memory between runs. It is present only if
     /// the processes are servers that a scan starts with a command.
     pub(super) watch: Option<MemoryWatch<'a>>,
@@ -85,7 +85,7 @@ pub(super) struct ServerRunner<'a> {
 }
 
 impl<'a> ServerRunner<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         database: &'a mut Database,
         case: &'a Case,
         test: Option<&'a RecordedTest>,

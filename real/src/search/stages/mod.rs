@@ -44,7 +44,7 @@ use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::verdict::{Verdict, Violation};
 
 use self::counterexample::Counterexample;
-pub(super) use self::counterexample::{breach_of, is_judged};
+pub(crate) use self::counterexample::{breach_of, is_judged};
 pub use self::deadlines::Expiry;
 pub(super) use self::deadlines::find_expiry;
 pub use self::faults::FaultCoverage;
@@ -53,7 +53,7 @@ pub(super) use self::fix::try_fix;
 use self::locate::locate;
 use self::reproduce::{is_artifact, reproduce};
 pub(super) use self::results::StageResults;
-pub(super) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
+pub(crate) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
 use super::run::{Order, Prefix, Processes, Runner, optional};
 use crate::halt::{Halt, ProxyError};
 

@@ -8,14 +8,15 @@ use rowlock_model::BatchResult;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
-use crate::halt::{Halt, Interrupt};
+use crate::halt::{Halt, Interrupt, ProxyError};
+use crate::proxy::Proxy;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
 use crate::search::run::{distinct_orders, initial_seeds};
 
-/// The options of [`Proxy::record_serial_runs`](crate::proxy::Proxy::record_serial_runs).
+/// The options of [`Proxy::record_serial_runs`].
 #[derive(Clone, Copy, Debug)]
 pub struct RecordingOptions {
     /// The seed of the whole check, from which the seed of each program's random numbers is
@@ -40,6 +41,25 @@ pub struct Transcript {
     pub names: Vec<String>,
     /// The label of the process that did not end, if the run stopped at one.
     pub unfinished: Option<Arc<str>>,
+}
+
+impl Proxy {
+    /// Runs the processes of `case` one after another, and records their requests. If they have at
+    /// most six distinct orders, all are run. Otherwise there is one order for each distinct
+    /// process or request, in which it comes first.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
+    pub fn record_serial_runs(
+        &mut self,
+        case: &Case,
+        options: RecordingOptions,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Vec<Transcript>, ProxyError> {
+        let runs = record(&mut self.database, case, options, interrupt);
+        self.database.recording.take();
+        runs.map_err(Halt::into_error)
+    }
 }
 
 impl Execution<'_> {
@@ -81,7 +101,7 @@ fn record_setup(
 }
 
 /// Runs the serial orders of a case.
-pub(crate) fn record(
+fn record(
     database: &mut Database,
     case: &Case,
     options: RecordingOptions,

@@ -11,10 +11,10 @@
 //! session cancel itself.
 
 mod differences;
-pub(super) mod episodes;
+mod episodes;
 mod producer;
 mod serializable;
-pub(super) mod transcript;
+mod transcript;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,12 +36,9 @@ use rowlock_scenarios::replay::deadlines::{Pacer, PlannedSql, Timeouts};
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
-pub(super) use self::differences::shape;
 use self::differences::{Differences, OtherValues};
-use super::run::{Breach, Timing, initial_seeds, retry};
-use super::server::ServerRunner;
-use super::server::checks::{Checks, OBSERVABLE};
-use super::stages::{SerialRuns, breach_of, find_serial_failures, is_judged, run_serial_orders};
+pub use self::episodes::has_disruption;
+pub use self::transcript::{RecordingOptions, Transcript};
 use crate::client::DbSession;
 use crate::halt::{Discarded, Halt, Interrupt, ProxyError, Retry, check_interrupt};
 use crate::harness::cached::cacheable_parts;
@@ -55,6 +52,13 @@ use crate::proxy::pause::{Pauses, can_pause};
 use crate::proxy::process::{Member, Phase};
 use crate::proxy::request::Request;
 use crate::proxy::settings::Settings;
+use crate::search::run::{Breach, Timing, initial_seeds, retry};
+use crate::search::server::ServerRunner;
+use crate::search::server::checks::{Checks, OBSERVABLE};
+use crate::search::shape::shape;
+use crate::search::stages::{
+    SerialRuns, breach_of, find_serial_failures, is_judged, run_serial_orders,
+};
 
 /// The `deadlock_timeout` of the sessions that the schedule aborts in a deadlock, for the first and
 /// the second attempt. PostgreSQL checks for a deadlock only once per wait, after this time, so the

@@ -4,10 +4,10 @@ use rowlock_episodes::testbed::{RecordedTable, RowChange};
 use rowlock_model::Value;
 use rowlock_oracle::Table;
 
+use crate::episodes::tables::pair;
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 use crate::proxy::sqlite::TableChange;
-use crate::search::episodes::tables::pair;
 
 /// Returns the index of `table` among the `known` tables, to which it is added if it is new or has new columns.
 pub(super) fn number(

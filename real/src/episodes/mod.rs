@@ -41,12 +41,12 @@ use rowlock_scenarios::scenario::SetupStep;
 
 pub use self::claims::Claims;
 use self::testbed::ProxyTestbed;
-use super::options::SearchLimits;
-use super::server::{ClaimRace, find_claim_race};
 use crate::halt::{Halt, Interrupt, ProxyError, Retry};
 use crate::proxy::Proxy;
 use crate::proxy::database::EpisodeStart;
 use crate::proxy::recording::now_micros;
+use crate::search::SearchLimits;
+use crate::search::server::{ClaimRace, find_claim_race};
 
 /// The time between the start of the setup and that of the episodes is a multiple of this, in microseconds. It is then
 /// the same in every check, unless the setup is slow.
