@@ -1,26 +1,15 @@
 //! Follows the events that only the counterexamples of episodes have, such as a new job, a restart or
 //! an outage.
 
-use rowlock_model::client_action::{ClientAction, Disruption};
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::live::late_job;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
 
-use super::{Follower, late_start, producer};
+use super::{Follower, producer};
+use crate::confirm::events::{has_disruption, late_start};
 use crate::halt::Halt;
 use crate::proxy::driver::{DueTimers, Input};
 use crate::proxy::process::Phase;
-
-pub(super) fn disruption(event: &Event) -> Option<Disruption> {
-    match event.action() {
-        Some(ClientAction::Disrupt(disruption)) => Some(*disruption),
-        _ => None,
-    }
-}
-
-/// Returns whether a schedule has an outage or a shutdown.
-pub fn has_disruption(events: &[Event]) -> bool {
-    events.iter().any(|event| disruption(event).is_some())
-}
 
 impl Follower<'_, '_> {
     /// Performs the event `number` if it is one that only episodes have, and returns whether it is.
