@@ -75,7 +75,7 @@ pub use self::server::probe::{Layout, Layouts, Probe, ProbedTurn};
 use self::server::{ServerRunner, probe};
 pub use self::stages::{Expiry, FaultCoverage};
 use self::stages::{Findings, SerialRuns, StageResults};
-use crate::halt::{Discarded, Halt, Interrupt, ProxyError};
+use crate::halt::{Discarded, Halt, ProxyError};
 use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Policy, Purpose, Startup};

@@ -12,5 +12,5 @@ mod tracker;
 
 pub(super) use catalog::{is_private_function, without_mysql_quotes};
 pub use roles::ClaimRace;
-pub(in crate::search) use roles::find_claim_race;
+pub(crate) use roles::find_claim_race;
 pub(super) use tracker::{Analysis, Tracker};

@@ -36,7 +36,7 @@ pub enum ClaimRace {
 
 /// Returns how two workers could race inside a claim, according to the catalog that `session` reads. The claim is one of
 /// the `writes`, which have committed changes, or one of the `queries`, which have only returned rows.
-pub(in crate::search) fn find_claim_race(
+pub(crate) fn find_claim_race(
     session: &mut DbSession,
     dialect: Dialect,
     writes: &BTreeSet<Arc<str>>,
