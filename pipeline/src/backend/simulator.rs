@@ -340,7 +340,8 @@ impl Backend for Simulator<'_> {
     }
 
     fn simulated_episodes(&self) -> Option<&SavedEpisodes> {
-        match &self.finder {
+        let replayed = self.context.config.explore.saved_order.as_deref();
+        match self.finder.as_ref().or(replayed.map(|order| &order.finder)) {
             Some(Finder::Episodes { episodes, .. }) => Some(episodes),
             _ => None,
         }
