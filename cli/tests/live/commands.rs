@@ -296,7 +296,7 @@ fn skips_a_wait_of_a_day() -> TestResult {
     let lines = json_results(&rowlock(&args), 0)?;
     assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
 
-    let schedule = format!("{out}/long_lease-postgres-read-committed.schedule");
+    let schedule = format!("{out}/long-lease-postgres-read-committed.schedule");
     let args = ["replay", &schedule, "--on=postgres", "--format=json"];
     let lines = json_results(&rowlock(&args), 0)?;
     assert_eq!(lines[0]["verdict"], "confirmed", "{lines:?}");
