@@ -67,7 +67,7 @@ def test_a_long_lease_expires_on_either_clock_without_a_wait(tmp_path: Path, now
 
 
 def lose_job(directory: Path, real_due: str, replay: str = "") -> str:
-    """Confirms a job whose claim never ends on the simulator, and ends at `real_due` on a server."""
+    """Confirms a job whose claim never ends on the simulator, but at `real_due` on a server."""
     due = f"CASE WHEN is_simulated THEN timestamptz 'infinity' ELSE {real_due} END"
     options = ["--faults=delay,shutdown", "--only-series=3", "--write-schedules=saved"]
     report = confirm(directory, options, ["now()", due, "3", "20"], replay)
