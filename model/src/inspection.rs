@@ -170,6 +170,10 @@ pub struct ServerState {
     /// The sessions that have a `lock_timeout`, in ascending order. Only PostgreSQL lists them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub with_lock_timeout: Vec<SessionId>,
+    /// The sessions that keep a snapshot for their next statement, as a transaction at REPEATABLE
+    /// READ does. Only PostgreSQL lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with_snapshot: Vec<SessionId>,
 }
 
 impl ServerState {

@@ -50,6 +50,7 @@ pub mod comparisons;
 pub mod definition;
 pub mod dialect;
 pub mod error;
+pub mod extended;
 pub mod fault;
 pub mod finding;
 pub mod guarantee;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::client_action::ClientAction;
+use crate::extended::Extended;
 use crate::plan::PlanChoice;
 use crate::preemption::PreemptionPoint;
 use crate::{Outcome, Value};
@@ -233,12 +234,16 @@ pub fn final_outcome(events: &[Event], start: usize) -> Option<&Outcome> {
 pub struct Statement {
     /// Whether this entry is SQL, a client action without SQL, or another protocol message.
     pub kind: StatementKind,
-    /// The SQL text. For the other kinds, this is the text that reports and schedule files show.
+    /// The SQL text. For the other kinds, this is the start of the [text](Self::text) that reports and
+    /// schedule files show.
     pub sql: Arc<str>,
     /// The bound arguments.
     pub args: Vec<Value>,
     /// Whether it was sent as a batch: any number of statements in one message, without arguments.
     pub batch: bool,
+    /// Further details, if a program has sent the step with the extended query protocol.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extended: Option<Box<Extended>>,
 }
 
 /// The kinds of request that a [`Statement`] can represent.
@@ -298,6 +303,7 @@ impl Statement {
             sql: sql.into(),
             args,
             batch: false,
+            extended: None,
         }
     }
 
@@ -313,11 +319,18 @@ impl Statement {
     /// message, followed by `sql` if that is given, as in `/* Parse */ SELECT 1`.
     pub fn protocol(step: ProtocolStep, sql: Option<&str>) -> Statement {
         let comment = step.comment();
-        let text = sql.map_or(comment.to_owned(), |sql| format!("{comment} {sql}"));
-        Statement {
+        let mut statement = Statement {
             kind: StatementKind::Protocol(step),
-            ..Statement::new(text, Vec::new())
+            ..Statement::new(comment, Vec::new())
+        };
+        match (step, sql) {
+            (_, None) => {}
+            (ProtocolStep::Parse, Some(sql)) => {
+                statement.extended_mut().parsed_sql = Some(sql.into());
+            }
+            (_, Some(sql)) => statement.sql = format!("{comment} {sql}").into(),
         }
+        statement
     }
 
     /// Creates the entry for a *ping*, a request with which a driver tests its connection. A comment has

@@ -7,6 +7,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use rowlock_model::extended::Extended;
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Session, Value};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -27,6 +28,17 @@ pub(crate) trait DriverConnection: Send + 'static {
         sql: &str,
         args: &[Value],
     ) -> impl Future<Output = Result<QueryResult, DbError>> + Send;
+
+    /// Repeats a program's `step` of the extended query protocol, which either executes `sql` or only
+    /// prepares a statement. The default implementation executes `sql`.
+    fn repeat(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+        _step: &Extended,
+    ) -> impl Future<Output = Result<QueryResult, DbError>> + Send {
+        self.execute(sql, args)
+    }
 
     /// Executes any number of statements without arguments, and returns their results up to the
     /// first error. See [`Session::batch_execute`].
@@ -73,6 +85,12 @@ enum Command {
     Exec(
         Arc<str>,
         Arc<[Value]>,
+        oneshot::Sender<Result<QueryResult, DbError>>,
+    ),
+    Repeat(
+        Arc<str>,
+        Arc<[Value]>,
+        Extended,
         oneshot::Sender<Result<QueryResult, DbError>>,
     ),
     Batch(Arc<str>, oneshot::Sender<Result<BatchResult, DbError>>),
@@ -164,6 +182,19 @@ impl LiveSession {
         pending
     }
 
+    /// Queues a step of the extended query protocol. See [`DriverConnection::repeat`].
+    pub(crate) fn start_repeat(
+        &self,
+        sql: &str,
+        args: &[Value],
+        step: &Extended,
+    ) -> Pending<QueryResult> {
+        let (sender, pending) = oneshot::channel();
+        let command = Command::Repeat(sql.into(), args.into(), step.clone(), sender);
+        let _ = self.commands.send(command);
+        pending
+    }
+
     /// Queues a request for the oldest notification. See [`Session::take_notification`].
     pub(crate) fn start_take_notification(&self, waits: bool) -> Pending<QueryResult> {
         let (sender, pending) = oneshot::channel();
@@ -191,6 +222,9 @@ async fn serve(mut connection: impl DriverConnection, mut queue: mpsc::Unbounded
         match command {
             Command::Exec(sql, args, sender) => {
                 let _ = sender.send(connection.execute(&sql, &args).await);
+            }
+            Command::Repeat(sql, args, step, sender) => {
+                let _ = sender.send(connection.repeat(&sql, &args, &step).await);
             }
             Command::Batch(sql, sender) => {
                 let _ = sender.send(connection.batch_execute(&sql).await);

@@ -23,6 +23,8 @@ pub struct Frame {
     pub outcome: Option<OutcomeText>,
     /// The place in the program from which the statement was sent.
     pub stack: CallStack,
+    /// Whether reports [omit](Event::is_hidden) the event. The other events keep their numbers.
+    pub is_hidden: bool,
 }
 
 /// The kind of an event. Except for `Observe`, each corresponds to a kind of choice.
@@ -183,6 +185,18 @@ impl EventKind {
 impl Frame {
     /// Creates the frame for an event.
     pub fn from_event(event: &Event) -> Frame {
+        let mut outcome = event.outcome.as_ref().map(OutcomeText::from_outcome);
+        let effect = event.statement.as_ref().and_then(Statement::parse_effect);
+        if let (Some(outcome), Some(effect)) = (&mut outcome, effect)
+            && outcome.tone == Tone::Done
+        {
+            effect.clone_into(&mut outcome.text);
+        }
+        let shown = |statement: &Statement| Statement {
+            sql: statement.text(),
+            extended: None,
+            ..statement.clone()
+        };
         Frame {
             actor: event.actor.to_string(),
             kind: match event.choice {
@@ -190,9 +204,10 @@ impl Frame {
                 choice => EventKind::from_choice(&choice),
             },
             step: event.step.as_deref().map(str::to_owned),
-            statement: event.statement.clone(),
-            outcome: event.outcome.as_ref().map(OutcomeText::from_outcome),
+            statement: event.statement.as_ref().map(shown),
+            outcome,
             stack: CallStack::new(),
+            is_hidden: event.is_hidden(),
         }
     }
 

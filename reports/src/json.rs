@@ -498,7 +498,9 @@ struct StepObject<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     step: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    sql: Option<&'a str>,
+    sql: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effect: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     args: Option<Vec<serde_json::Value>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -526,7 +528,8 @@ pub fn steps(
     stacks: &BTreeMap<usize, CallStack>,
 ) -> String {
     let mut out = String::new();
-    for (index, event) in events.iter().enumerate() {
+    let numbered = events.iter().enumerate();
+    for (index, event) in numbered.filter(|(_, event)| !event.is_hidden()) {
         let object = step(
             case,
             schedule,
@@ -559,7 +562,8 @@ fn step<'a>(
         event: Frame::from_event(event).kind.name(),
         session: &event.actor,
         step: event.step.as_deref(),
-        sql: statement.map(|s| &*s.sql),
+        sql: statement.map(|s| s.text().to_string()),
+        effect: statement.and_then(Statement::parse_effect),
         args: statement
             .filter(|s| !s.args.is_empty())
             .map(|s| s.args.iter().map(value).collect()),

@@ -25,6 +25,7 @@ pub fn frames(pinned: &Pinned) -> Vec<Frame> {
                 statement: None,
                 outcome: outcome_text(expected),
                 stack: Vec::new(),
+                is_hidden: false,
             });
         }
     }
@@ -89,6 +90,7 @@ fn empty_frame(actor: String, kind: EventKind) -> Frame {
         statement: None,
         outcome: None,
         stack: Vec::new(),
+        is_hidden: false,
     }
 }
 

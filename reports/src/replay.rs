@@ -13,6 +13,7 @@ use crate::frame::Frame;
 use crate::json::{self, CaseKeys, SCHEMA};
 use crate::layout::{pluralize, truncate};
 use crate::plans::{self, PlanObject};
+use crate::shorten::shorten;
 use crate::status::{Status, continuation};
 use crate::terminal::{Case, Columns, RenderOptions};
 use crate::timeline::Timeline;
@@ -122,7 +123,7 @@ impl ReplayReport {
         let Some(query) = self.replay.finals.last() else {
             // Equal results do not prove a violation such as a leaked lock, which no step shows.
             return Some(format!(
-                "every step had the same result as in the saved run, which violated `{property}`"
+                "every compared result was the same as in the saved run, which violated `{property}`"
             ));
         };
         let result = crate::shorten::one_line(&query.actual);
@@ -164,21 +165,7 @@ impl ReplayReport {
 
     /// Returns the expected and actual outcome of the first step or final query that did not match.
     pub fn difference(&self) -> Option<(&str, &str)> {
-        if let Some((_, step)) = self.diverged() {
-            return match &step.verdict {
-                StepVerdict::Differs {
-                    expected,
-                    actual: got,
-                }
-                | StepVerdict::OtherBranch {
-                    expected,
-                    actual: got,
-                } => Some((expected, got)),
-                StepVerdict::Same => None,
-            };
-        }
-        let query = self.replay.finals.iter().find(|query| !query.matches)?;
-        Some((&query.expected, &query.actual))
+        differing_results(&self.replay)
     }
 }
 
@@ -235,6 +222,41 @@ pub fn timeline(report: &ReplayReport, options: &RenderOptions) -> String {
         ));
     }
     out
+}
+
+/// Names the first step or final query of a replay whose result is not the saved one, and gives both
+/// results. Returns `None` if all of them match.
+pub fn first_difference(replay: &Replay) -> Option<String> {
+    let (expected, actual) = differing_results(replay)?;
+    let subject = match replay.conclusion {
+        Conclusion::DivergedAt(at) => {
+            let event = replay.steps.get(at)?.events.first()?;
+            // A step that resumes has no statement of its own.
+            let earlier = replay.steps[..=at].iter().flat_map(|step| &step.events);
+            let own = earlier.filter(|other| other.actor == event.actor);
+            let sent = own.filter_map(|other| other.statement.as_ref()).next_back();
+            let sql = sent.map(|sent| shorten(&sent.text(), RESULT_MAX_WIDTH));
+            let sql = sql.map(|sql| format!(": {sql}")).unwrap_or_default();
+            format!("step {} ({}{sql})", at + 1, event.actor)
+        }
+        Conclusion::Confirmed | Conclusion::Refuted => "the query of the property".to_owned(),
+    };
+    Some(format!(
+        "{subject} gives `{actual}` instead of `{expected}`"
+    ))
+}
+
+/// See [`ReplayReport::difference`].
+fn differing_results(replay: &Replay) -> Option<(&str, &str)> {
+    if let Conclusion::DivergedAt(at) = replay.conclusion {
+        return match &replay.steps.get(at)?.verdict {
+            StepVerdict::Differs { expected, actual }
+            | StepVerdict::OtherBranch { expected, actual } => Some((expected, actual)),
+            StepVerdict::Same => None,
+        };
+    }
+    let query = replay.finals.iter().find(|query| !query.matches)?;
+    Some((&query.expected, &query.actual))
 }
 
 /// Returns all events of a replay, in order.
@@ -521,7 +543,7 @@ mod tests {
         report.replay.finals.clear();
         assert_eq!(
             report.recurrence().unwrap(),
-            "every step had the same result as in the saved run, which violated `once`"
+            "every compared result was the same as in the saved run, which violated `once`"
         );
         report.is_for_review = true;
         assert_eq!(report.recurrence(), None);

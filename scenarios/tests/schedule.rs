@@ -194,6 +194,13 @@ fn other_request() -> impl Strategy<Value = Statement> {
         "[a-z \n]{1,9}".prop_map(|name| ClientAction::Signal(name.into()).to_statement()),
         step().prop_map(|step| Statement::protocol(step, None)),
         step().prop_map(|step| Statement::protocol(step, Some("SET NAMES utf8mb4"))),
+        (text(), vec(0..20_000u32, 0..3), any::<[bool; 3]>()).prop_map(|(sql, types, flags)| {
+            let parse = Statement::protocol(ProtocolStep::Parse, Some(&sql));
+            let mut parse = parse.sent_with(&types, flags[0]);
+            parse.extended_mut().takes_snapshot = flags[1];
+            parse.extended_mut().takes_lock = flags[2];
+            parse
+        }),
     ];
     prop_oneof![
         text().prop_map(|line| ClientAction::Report(line).to_statement()),

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
 use rowlock_engine::interrupt;
+use rowlock_engine::protocol::{ClientRequest, ExtendedAction, ExtendedStatement};
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_explorer::Recorder;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::extended::Extended;
 use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PreemptionPoint};
@@ -31,6 +33,8 @@ struct SessionSlot {
     running: bool,
     /// The statement that it sent last.
     sql: Arc<str>,
+    /// Whether its last step has left an implicit transaction open, which the next step continues.
+    awaits_sync: bool,
 }
 
 /// A replay harness for any simulated database.
@@ -84,6 +88,29 @@ fn convert_response(response: database::Response) -> StatementResult {
         database::Response::Exec(result) => StatementResult::Exec(result),
         database::Response::Batch(result) => StatementResult::Batch(result),
     }
+}
+
+/// Returns the request that repeats a program's step of the extended query protocol, if `statement`
+/// is one. So is any single statement that ends the implicit transaction of such a step.
+fn extended_request(statement: &Statement, awaits_sync: bool) -> Option<ClientRequest> {
+    let step = match &statement.extended {
+        Some(step) => Extended::clone(step),
+        None if awaits_sync && !statement.batch => Extended::default(),
+        None => return None,
+    };
+    let (action, sql) = match step.parsed_sql {
+        Some(sql) => (ExtendedAction::Describe, sql),
+        None => (ExtendedAction::Execute, Arc::clone(&statement.sql)),
+    };
+    let extended = ExtendedStatement {
+        sql,
+        parameter_types: step.parameter_types.into(),
+        action,
+        syncs: !step.omits_sync,
+        prepared: None,
+    };
+    let args = statement.args.as_slice().into();
+    Some(ClientRequest::Extended(extended, args))
 }
 
 impl SimHarness {
@@ -342,6 +369,7 @@ impl Harness for SimHarness {
             label: label.to_owned(),
             running: false,
             sql: "".into(),
+            awaits_sync: false,
         });
         Ok(session)
     }
@@ -353,7 +381,9 @@ impl Harness for SimHarness {
         }
         let slot = &mut self.sessions[usize::from(session.0)];
         slot.running = true;
-        slot.sql = statement.sql.clone();
+        slot.sql = statement.text();
+        let extended = extended_request(statement, slot.awaits_sync);
+        slot.awaits_sync = statement.extended.as_ref().is_some_and(|it| it.omits_sync);
         if statement.action() == Some(&ClientAction::PollNotification) && !self.db.is_terminated(id)
         {
             let server = self.db.protocol();
@@ -367,7 +397,9 @@ impl Harness for SimHarness {
             return Ok(());
         }
         self.step(session, |db| {
-            let request = if statement.batch {
+            let request = if let Some((extended, server)) = extended.zip(db.protocol()) {
+                extended.prepare(server)
+            } else if statement.batch {
                 Request::Batch(statement.sql.clone())
             } else {
                 Request::Exec(db.prepare(&statement.sql), statement.args.as_slice().into())

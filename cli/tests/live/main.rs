@@ -18,6 +18,7 @@ mod isolation;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
+mod prepared;
 mod proxy;
 mod races;
 mod sandbox;
@@ -43,6 +44,7 @@ fn rowlock_command() -> std::process::Command {
 fn main() {
     isolation::play_role();
     traffic::play_role();
+    prepared::play_role();
     races::play_role();
     warm::play_role();
     let arguments = Arguments::from_args();
@@ -55,6 +57,7 @@ fn main() {
     trials.extend(sandbox::trials(&installed));
     trials.extend(cross_check::trials(&installed));
     trials.extend(proxy::trials(&installed));
+    trials.extend(prepared::trials(&installed));
     trials.extend(fallback::trials(&installed));
     trials.extend(isolation::trials(&installed));
     trials.extend(traffic::trials(&installed));

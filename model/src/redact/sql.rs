@@ -96,7 +96,8 @@ impl Secrets {
     fn add_events(&mut self, events: &[Event], dialect: Dialect) {
         for event in events {
             if let Some(statement) = &event.statement {
-                self.add_sql(&statement.sql, &statement.args, dialect);
+                let sql = statement.parsed_sql().unwrap_or(&statement.sql);
+                self.add_sql(sql, &statement.args, dialect);
             }
             if let Some(Outcome::Done(result)) = &event.outcome {
                 self.add_result(result);

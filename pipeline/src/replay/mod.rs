@@ -27,6 +27,7 @@ use harnesses::HarnessCache;
 use scripts::{ReplayFailure, ReplayItem, select_items};
 
 pub use mirror::mirror;
+pub(crate) use programs::local_queries;
 pub use target::Target;
 
 /// The schedules to run, and the server to run them on.

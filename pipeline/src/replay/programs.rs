@@ -1,8 +1,11 @@
 //! Decides whether the statements of a saved order of programs can be replayed without the programs.
 
 use rowlock_embedded::internals::confirm::real_wait;
+use rowlock_model::Outcome;
 use rowlock_model::live::rough_duration_text;
-use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay};
+use rowlock_model::verdict::Violation;
+use rowlock_reports::replay::first_difference;
+use rowlock_scenarios::replay::{ReplaySource, replay};
 
 use super::scripts::ReplayItem;
 use super::{ReplayOptions, Target};
@@ -27,9 +30,8 @@ pub(super) fn obstacle(item: &ReplayItem<'_>, config: &ReplayOptions) -> Option<
         )
     } else if let Some(reason) = text_of(&file.conditions, NEEDS_PROGRAMS) {
         format!("this order needs its programs: {reason}")
-    } else if is_simulated && !repeats_on_simulator(item, config) {
-        "this order needs its programs: the statements alone have other results, for example because \
-         they contain times".to_owned()
+    } else if is_simulated {
+        difference_on_simulator(item, config)?
     } else {
         return None;
     };
@@ -41,10 +43,38 @@ pub(super) fn obstacle(item: &ReplayItem<'_>, config: &ReplayOptions) -> Option<
     })
 }
 
-/// Returns whether the statements alone have their saved results on the simulator. If not, a
-/// difference on a real server would say nothing about that server.
-fn repeats_on_simulator(item: &ReplayItem<'_>, config: &ReplayOptions) -> bool {
+/// Says how the statements alone depart from their saved results on the simulator, if they do. A
+/// difference on a real server would then say nothing about that server.
+fn difference_on_simulator(item: &ReplayItem<'_>, config: &ReplayOptions) -> Option<String> {
     let mut harness = database::harness(item.version);
-    let result = supervise::run(&config.limits, || replay(&mut *harness, item.script));
-    matches!(result, Ok(Ok(run)) if run.conclusion == Conclusion::Confirmed)
+    let cause = match supervise::run(&config.limits, || replay(&mut *harness, item.script)) {
+        Ok(Ok(run)) => {
+            let text = first_difference(&run)?;
+            return Some(format!(
+                "this order needs its programs: without them, {text}"
+            ));
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(failure) => failure.to_string(),
+    };
+    Some(format!(
+        "the statements of this order could not be run on the simulator: {cause}"
+    ))
+}
+
+/// Returns the value of the header [`LOCAL_QUERIES`](rowlock_scenarios::schedule::LOCAL_QUERIES) for the
+/// order of `violation`, if it has such queries.
+pub(crate) fn local_queries(violation: &Violation) -> Option<String> {
+    let is_query = |at: &&usize| {
+        let outcome = violation.schedule.events.get(**at).map(|it| &it.outcome);
+        matches!(outcome, Some(Some(Outcome::Done(result))) if !result.columns.is_empty())
+    };
+    let queries = violation
+        .trace
+        .as_ref()?
+        .local_steps
+        .iter()
+        .filter(is_query);
+    let numbers = Vec::from_iter(queries.map(|at| (at + 1).to_string()));
+    (!numbers.is_empty()).then(|| numbers.join(" "))
 }

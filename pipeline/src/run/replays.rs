@@ -13,6 +13,7 @@ use rowlock_reports::check::CaseReport;
 use rowlock_reports::saved_order::{Obstacle, OrderResult, TriedOrder};
 use rowlock_reports::status::Status;
 use rowlock_scenarios::scenario::{Process, SetupStep};
+use rowlock_scenarios::schedule::LOCAL_QUERIES;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::{Checker, add_failure};
@@ -22,6 +23,7 @@ use super::{
     schedule_file_name,
 };
 use crate::output::file::{self, Access};
+use crate::replay::local_queries;
 use crate::saved_order::{self, Conditions, NEEDS_PROGRAMS, SavedOrder, condition, outline};
 use crate::{Exploration, Verdict, Violation};
 
@@ -395,6 +397,7 @@ impl Checker<'_> {
                 .unwrap_or(self.config.explore.program_seed),
         ));
         all.extend(conditions);
+        all.extend(local_queries(violation).map(|events| condition(LOCAL_QUERIES, events)));
         all.extend(obstacle.map(|reason| condition(NEEDS_PROGRAMS, reason)));
         file
     }

@@ -16,7 +16,7 @@ pub(crate) fn has_secret(file: &ScheduleFile, secrets: &Secrets) -> bool {
     texts.extend(file.setup.as_deref().map(str::to_owned));
     for event in &file.schedule.events {
         if let Some(statement) = &event.statement {
-            texts.push(statement.sql.to_string());
+            texts.push(statement.text().to_string());
             texts.extend(statement.args.iter().map(ToString::to_string));
         }
         if let Some(Outcome::Done(result)) = &event.outcome {

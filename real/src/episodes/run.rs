@@ -11,7 +11,7 @@ use rowlock_episodes::Series;
 use rowlock_episodes::programs::{Excuse, MissedPolls, Transaction};
 use rowlock_episodes::testbed::{Command, Effects, RequestText, Session, StepKind};
 use rowlock_model::client_action::Release;
-use rowlock_model::schedule::{Choice, ProtocolStep, SessionId, Statement};
+use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::{BatchResult, TransactionStatus};
 use rowlock_program::driver::{Driven, RESPONSE_PATIENCE};
 use rowlock_program::sqlite::StopRules;
@@ -494,14 +494,8 @@ impl<'a> Run<'a> {
         }
         let request = self.execution.connections[at].held.as_ref()?;
         let only_prepares = request.statement.is_none() && request.analyzes.is_some();
-        // The simulator does not name the SQL of a `Parse` either, and saved episodes must find the same places.
-        let statement = if only_prepares {
-            Statement::protocol(ProtocolStep::Parse, None)
-        } else {
-            request.step()
-        };
         Some(RequestText {
-            sql: statement.sql,
+            sql: request.step().sql,
             only_prepares,
         })
     }

@@ -160,6 +160,9 @@ impl SessionSlot {
         self.busy = Some(if let Some(action) = statement.action() {
             let waits = *action == ClientAction::WaitForNotification;
             InFlightRequest::Exec(self.session.start_take_notification(waits))
+        } else if let Some(step) = &statement.extended {
+            let Statement { sql, args, .. } = statement;
+            InFlightRequest::Exec(self.session.start_repeat(sql, args, step))
         } else if statement.batch {
             InFlightRequest::Batch(self.session.start_batch(&statement.sql))
         } else {

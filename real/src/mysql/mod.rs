@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rowlock_codec::command::command_tag;
+use rowlock_model::extended::Extended;
 use rowlock_model::sql_text;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
@@ -294,6 +295,26 @@ impl DriverConnection for MySqlConn {
         }
         let last = batch.replies.pop().unwrap_or_default();
         Ok(last.merge_preceding(batch.replies))
+    }
+
+    async fn repeat(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+        step: &Extended,
+    ) -> Result<QueryResult, DbError> {
+        let Some(parsed) = &step.parsed_sql else {
+            return self.execute(sql, args).await;
+        };
+        let request = command(COM_STMT_PREPARE, &self.adapt(parsed));
+        let reply = self.exchange(&request, Form::Prepared).await?;
+        if let Some((id, _)) = reply.prepared() {
+            self.backend
+                .send(&command(COM_STMT_CLOSE, &id.to_le_bytes()));
+            return Ok(QueryResult::default());
+        }
+        let batch = self.decode_batch(&reply, Format::Binary, &[]);
+        batch.error.map_or(Ok(QueryResult::default()), Err)
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {

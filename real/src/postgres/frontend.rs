@@ -44,9 +44,14 @@ pub(crate) fn query(sql: &str) -> Vec<u8> {
 
 /// Builds the message that prepares a statement for arguments of the types of `args`.
 pub(super) fn parse(name: &str, sql: &str, args: &[Value]) -> Vec<u8> {
+    parse_as(name, sql, &Vec::from_iter(args.iter().map(oid)))
+}
+
+/// Builds the message that prepares a statement whose parameters have the types with these OIDs.
+pub(crate) fn parse_as(name: &str, sql: &str, types: &[u32]) -> Vec<u8> {
     let mut body = [c_string(name), c_string(sql)].concat();
-    body.extend((args.len() as u16).to_be_bytes());
-    body.extend(args.iter().flat_map(|argument| oid(argument).to_be_bytes()));
+    body.extend((types.len() as u16).to_be_bytes());
+    body.extend(types.iter().flat_map(|oid| oid.to_be_bytes()));
     frame(b'P', &body)
 }
 
@@ -57,17 +62,36 @@ pub(super) fn execute(
     args: &[Value],
     results: Format,
 ) -> Result<Vec<u8>, DbError> {
-    const ALL_BINARY: &[u8] = &[0, 1, 0, 1];
-    const ALL_TEXT: &[u8] = &[0, 0];
-    let portal = &c_string(portal)[..];
-    let mut bind = [portal, &c_string(statement)[..], ALL_BINARY].concat();
-    bind.extend((args.len() as u16).to_be_bytes());
+    let mut parameters = Vec::new();
     for argument in args {
         let mut bytes = Vec::new();
         let is_present = write(argument, &mut bytes)
             .map_err(|cause| DbError::new(ErrorClass::Invalid, "22023", cause.to_string()))?;
-        bind.extend((if is_present { bytes.len() as i32 } else { -1 }).to_be_bytes());
-        bind.extend(bytes);
+        parameters.push((Format::Binary, is_present.then_some(bytes)));
+    }
+    Ok(execute_with(portal, statement, &parameters, results))
+}
+
+/// Like [`execute`], for arguments that are already encoded, each in its own format. `None` is NULL.
+pub(super) fn execute_with(
+    portal: &str,
+    statement: &str,
+    parameters: &[(Format, Option<Vec<u8>>)],
+    results: Format,
+) -> Vec<u8> {
+    const ALL_BINARY: &[u8] = &[0, 1, 0, 1];
+    const ALL_TEXT: &[u8] = &[0, 0];
+    let portal = &c_string(portal)[..];
+    let count = (parameters.len() as u16).to_be_bytes();
+    let mut bind = [portal, &c_string(statement)[..], &count[..]].concat();
+    for (format, _) in parameters {
+        bind.extend(u16::from(matches!(format, Format::Binary)).to_be_bytes());
+    }
+    bind.extend(count);
+    for (_, bytes) in parameters {
+        let length = bytes.as_ref().map_or(-1, |bytes| bytes.len() as i32);
+        bind.extend(length.to_be_bytes());
+        bind.extend(bytes.iter().flatten());
     }
     bind.extend(match results {
         Format::Text => ALL_TEXT,
@@ -80,7 +104,7 @@ pub(super) fn execute(
         frame(b'E', &[portal, &[0; 4][..]].concat()),
         frame(b'C', &named_portal),
     ];
-    Ok(messages.concat())
+    messages.concat()
 }
 
 /// Builds the message that closes a prepared statement, which need not exist.

@@ -10,11 +10,6 @@ use super::decode::{self, Format};
 use super::types::TypeNames;
 
 impl Message {
-    /// Returns whether this is `ReadyForQuery`, which ends a response.
-    pub(super) fn is_ready(&self) -> bool {
-        self.kind == READY_FOR_QUERY
-    }
-
     /// Returns whether this is an `ErrorResponse`.
     pub(crate) fn is_error(&self) -> bool {
         self.kind == ERROR

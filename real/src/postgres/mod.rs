@@ -1,5 +1,6 @@
 //! Live sessions on PostgreSQL.
 
+mod extended;
 pub(crate) mod frontend;
 pub(crate) mod message;
 
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 pub(crate) use rowlock_codec::postgres::{decode, encode, types};
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::extended::Extended;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
     sql_text,
@@ -293,6 +295,17 @@ impl PostgresConn {
     /// Sends one request and returns all response messages, up to `ReadyForQuery`. `sql` is the
     /// text to which the positions of errors refer.
     async fn exchange(&mut self, request: &[u8], sql: &str) -> Result<Vec<Message>, DbError> {
+        let ends = [message::READY_FOR_QUERY];
+        self.exchange_until(request, sql, &ends).await
+    }
+
+    /// Like [`exchange`](Self::exchange), up to the first message whose type byte is in `ends`.
+    async fn exchange_until(
+        &mut self,
+        request: &[u8],
+        sql: &str,
+        ends: &[u8],
+    ) -> Result<Vec<Message>, DbError> {
         self.check_open(sql)?;
         self.backend.send(request);
         while let Some(received) = self.backend.next(DbSession::receive).await {
@@ -304,7 +317,7 @@ impl PostgresConn {
                     "COPY to or from the client is not supported; the session is closed",
                 ));
             }
-            let is_last = received.is_ready();
+            let is_last = ends.contains(&received.kind);
             self.keep(received);
             if is_last {
                 return Ok(std::mem::take(&mut self.received));
@@ -495,6 +508,20 @@ impl DriverConnection for PostgresConn {
         }
         // An empty query produces no result.
         Ok(batch.replies.pop().unwrap_or_default())
+    }
+
+    async fn repeat(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+        step: &Extended,
+    ) -> Result<QueryResult, DbError> {
+        // A plan that the schedule wants cached belongs to a named statement.
+        if self.caching.applies(sql, args) {
+            self.execute(sql, args).await
+        } else {
+            self.repeat_extended(sql, args, step).await
+        }
     }
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {

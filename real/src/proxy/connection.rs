@@ -225,12 +225,19 @@ impl Request {
 
     /// Returns the statement that represents the request in a schedule.
     pub(crate) fn step(&self) -> Statement {
-        match (&self.statement, &self.analyzes) {
+        let step = match (&self.statement, &self.analyzes) {
             (Some(statement), _) => statement.clone(),
             _ if self.continues => Statement::protocol(ProtocolStep::Fetch, None),
             (None, Some(sql)) => Statement::protocol(ProtocolStep::Parse, Some(sql)),
             (None, None) if self.end == RequestEnd::Query => Statement::ping(),
             (None, None) => Statement::protocol(ProtocolStep::Sync, None),
+        };
+        match &self.parameter_types {
+            Some(types) if !step.batch && !self.continues => step.sent_with(
+                types,
+                matches!(self.end, RequestEnd::Sync | RequestEnd::Query),
+            ),
+            _ => step,
         }
     }
 }

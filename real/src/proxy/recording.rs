@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rowlock_model::extended::FIRST_USER_OID;
 use rowlock_model::{BatchResult, Dialect, Isolation, sql_text};
 use rowlock_oracle::Table;
 
@@ -14,7 +15,6 @@ use super::connection::{Connection, Running};
 use super::database::Database;
 use super::execution::Execution;
 use super::mysql::isolation_sql;
-use super::request::FIRST_USER_OID;
 use crate::client::mysql::{COM_QUERY, COM_STMT_PREPARE, command, simulated_login};
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, frame, query};
 use crate::postgres::message::Reader;

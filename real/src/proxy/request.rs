@@ -7,21 +7,20 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use rowlock_model::extended::portable_type;
 use rowlock_model::schedule::Statement;
 use rowlock_model::{Dialect, Value};
 use rowlock_mysql_packets::Login;
 
 use super::swap::{Direction, Swap};
 use crate::postgres::decode::{self, Format};
-use crate::postgres::frontend::{c_string, frame};
+use crate::postgres::frontend::{c_string, frame, parse_as};
 use crate::postgres::message::{FieldDescription, Message, Reader};
 use crate::postgres::types::TypeNames;
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
-
-pub(crate) const FIRST_USER_OID: u32 = 16_384;
 
 /// The server's limits on the length of a startup message and of any other message, in bytes.
 const MAX_STARTUP_LENGTH: usize = 10_004;
@@ -77,6 +76,8 @@ pub(crate) struct Request {
     pub(crate) continues: bool,
     /// The SQL text of the last statement that the request parses or binds, if any.
     pub(crate) analyzes: Option<Arc<str>>,
+    /// The OIDs of the parameter types of the PostgreSQL statement that the request executes or parses.
+    pub(crate) parameter_types: Option<Vec<u32>>,
     /// The replies that the server still owes for the request's extended-protocol messages, with
     /// one entry for each message. The entry of a `Describe` message is the name of the prepared
     /// statement, and the others are `None`.
@@ -145,13 +146,8 @@ impl Prepared {
     /// Returns a `Parse` message that prepares `sql` under `name`, with the parameter types of this
     /// prepared statement.
     fn parse_message(&self, name: &str, sql: &str) -> Vec<u8> {
-        let mut parse = [c_string(name), c_string(sql)].concat();
-        parse.extend((self.parameter_types.len() as u16).to_be_bytes());
-        for oid in &self.parameter_types {
-            // The user's types get other OIDs whenever the setup runs, so the server infers them.
-            parse.extend((if *oid < FIRST_USER_OID { *oid } else { 0 }).to_be_bytes());
-        }
-        frame(b'P', &parse)
+        let types = self.parameter_types.iter().copied().map(portable_type);
+        parse_as(name, sql, &Vec::from_iter(types))
     }
 }
 
@@ -346,6 +342,9 @@ impl Frontend {
                     columns: Vec::new(),
                 };
                 request.analyzes = Some(prepared.sql.clone());
+                if request.statement.is_none() {
+                    request.parameter_types = Some(prepared.parameter_types.clone());
+                }
                 self.statements.insert(name, prepared);
             }
             b'B' => request.analyzes = Some(self.bind(body)),
@@ -364,6 +363,7 @@ impl Frontend {
                         request.continues = true;
                     } else {
                         request.standalone = portal.standalone(prepared, body.0);
+                        request.parameter_types = Some(prepared.parameter_types.clone());
                         request.statement =
                             Some(Statement::new(prepared.sql.clone(), portal.args.clone()));
                     }

@@ -30,18 +30,20 @@ pub(super) fn examine_stops(runner: &mut ServerRunner<'_>) -> Result<Vec<StopFin
         let (events, starts) = retry(runner, Discarded::Everything, run)?;
         let mut searched = SearchedStatements::new(runner.statements.iter().map(|sql| shape(sql)));
         let mut later = Vec::new();
+        let text = |event: &Event| Some(event.statement.as_ref()?.text());
+        let texts = Vec::from_iter(events.iter().map(text));
         for (index, event) in events.iter().enumerate() {
-            let Some(sent) = &event.statement else {
+            let (Some(sent), Some(text)) = (&event.statement, &texts[index]) else {
                 continue;
             };
-            let kind = shape(&sent.sql);
+            let kind = shape(text);
             if let Some(Outcome::Done(result)) = final_outcome(&events, index)
                 && sent.kind == StatementKind::Sql
             {
                 searched.note_result(kind.clone(), result);
             }
             if let Some(wakeup) = starts.iter().rposition(|start| *start <= index) {
-                let sql = sent.sql.clone();
+                let sql = text.clone();
                 later.push(LaterStatement { kind, sql, wakeup });
             }
         }

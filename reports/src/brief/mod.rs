@@ -24,7 +24,7 @@ use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::{RowVersion, Trace};
-use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
+use rowlock_model::schedule::{Choice, Event, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
 use crate::blame::{
@@ -174,9 +174,12 @@ fn listed_counterexample(
 ) -> String {
     let events = &violation.schedule.events;
     let notable = notable_steps(violation);
-    let is_quiet = notable.len() == events.len();
+    let total = step_count(events);
+    let is_quiet = notable.len() == total;
     let mut shown = steps_to_show(violation, notable);
-    let is_kept = |at: usize| shown.contains(&at) || is_transaction_control(&events[at]);
+    let is_kept = |at: usize| {
+        shown.contains(&at) || is_transaction_control(&events[at]) || events[at].is_hidden()
+    };
     if violation.stacks.is_empty() && (0..events.len()).all(is_kept) {
         let full = terminal::counterexample(violation, options);
         if full.lines().count() <= limit {
@@ -193,9 +196,9 @@ fn listed_counterexample(
     let mut marked = BTreeSet::from_iter(violation.relevant_events.iter().copied());
     marked.extend(settings(events, &marked));
     // A step can matter in a way that the analysis has missed, so all steps are shown if they fit.
-    let is_unfolded = ((is_quiet && !is_episode(&frames)) || shown.len() == events.len())
-        && (1..events.len()).contains(&marked.len())
-        && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
+    let is_unfolded = ((is_quiet && !is_episode(&frames)) || shown.len() == total)
+        && (1..total).contains(&marked.len())
+        && total + everything.extra_lines(&ranked, Form::Full) <= room;
     let mut lines = if is_unfolded {
         let others = everything.shown.difference(&shown).copied();
         let ranked = Vec::from_iter(ranked.iter().copied().chain(others));
@@ -215,7 +218,7 @@ fn listed_counterexample(
         let most = limit.saturating_sub(out.lines().count() + 2);
         listing.lines(ranked, room.max(needed.min(most)))
     };
-    let footer = match events.len() - shown.len() {
+    let footer = match total - shown.len() {
         0 if is_unfolded => {
             let noun = crate::finding::noun(violation.finding.as_ref());
             format!("● part of the {noun}; {rest} shows the statements in full")
@@ -254,7 +257,7 @@ fn blamed_counterexample(
             &violation.serial_answers,
         ));
     }
-    let steps = pluralize(violation.schedule.events.len() as u64, "step");
+    let steps = pluralize(step_count(&violation.schedule.events) as u64, "step");
     notes.push(format!("{rest} shows all {steps}"));
     let out = excerpt(violation, notes, options);
     let room = limit.saturating_sub(out.lines().count());
@@ -324,7 +327,13 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
         shown.extend(old.into_iter().flat_map(|old| [old.taken, old.commit]));
     }
     shown.extend(settings(events, &shown));
+    shown.retain(|at| !events[*at].is_hidden());
     shown
+}
+
+/// Returns the number of steps that the full form of a run shows.
+fn step_count(events: &[Event]) -> usize {
+    events.iter().filter(|event| !event.is_hidden()).count()
 }
 
 /// Returns the steps that set the isolation level for one of `steps`, or that roll back to a
@@ -390,8 +399,9 @@ fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
                 is_greeting
                     || is_poll
                     || is_independent
-                    || is_preparation(events, at)
-                    || (is_local && statement.kind != StatementKind::Sql)
+                    || (statement.parse_effect().is_none()
+                        && (event.is_hidden()
+                            || (is_local && statement.kind != StatementKind::Sql)))
             }
             _ => false,
         };
@@ -403,15 +413,6 @@ fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
         }
     }
     shown
-}
-
-/// Returns whether a step only prepares a statement, and its session later sends one.
-fn is_preparation(events: &[Event], at: usize) -> bool {
-    let kind = |event: &Event| event.statement.as_ref().map(|sent| sent.kind.clone());
-    let later = events[at + 1..].iter();
-    let mut own = later.filter(|other| other.actor == events[at].actor);
-    kind(&events[at]) == Some(StatementKind::Protocol(ProtocolStep::Parse))
-        && own.any(|other| kind(other) == Some(StatementKind::Sql))
 }
 
 /// Returns whether the step at `at` is at least the third in a row in which its session sends the
@@ -558,9 +559,10 @@ impl<'a> Listing<'a> {
     fn new(
         violation: &'a Violation,
         frames: &'a [Frame],
-        shown: BTreeSet<usize>,
+        mut shown: BTreeSet<usize>,
         options: &'a RenderOptions,
     ) -> Listing<'a> {
+        shown.retain(|at| !frames[*at].is_hidden);
         let locations = locations(violation, frames, &shown);
         let column = |most: Option<usize>| most.filter(|most| *most > 0).map_or(0, |most| most + 2);
         let actors = shown.iter().map(|at| width(&frames[*at].actor));
@@ -591,7 +593,7 @@ impl<'a> Listing<'a> {
             .map(|at| (*at, self.step(*at, Form::Line)));
         let mut steps = BTreeMap::from_iter(steps);
         for form in [Form::Essentials, Form::Full, Form::Subqueries] {
-            for &at in ranked {
+            for &at in ranked.iter().filter(|at| self.shown.contains(at)) {
                 let others = steps.iter().filter(|(other, _)| **other != at);
                 let taken: usize = others.map(|(_, lines)| lines.len()).sum();
                 let lines = self.step(at, form);

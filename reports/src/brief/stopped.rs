@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rowlock_model::schedule::Event;
 use rowlock_model::verdict::Violation;
 
-use super::{Listing, MAX_LINES, MIN_LINES};
+use super::{Listing, MAX_LINES, MIN_LINES, step_count};
 use crate::frame::Frame;
 use crate::layout::{firsts_and_lasts, pluralize};
 use crate::style::paint;
@@ -23,6 +23,7 @@ pub(crate) fn render(run: &Violation, options: &RenderOptions) -> String {
     let events = &run.schedule.events;
     let is_equal = |a: &Event, b: &Event| {
         (&a.actor, &a.statement, &a.outcome) == (&b.actor, &b.statement, &b.outcome)
+            || (a.is_hidden() && b.is_hidden())
     };
     let (shown, room) = if options.verbose {
         (Vec::from_iter((0..events.len()).rev()), usize::MAX)
@@ -33,8 +34,8 @@ pub(crate) fn render(run: &Violation, options: &RenderOptions) -> String {
     let listing = Listing::new(run, &frames, BTreeSet::from_iter(shown.clone()), options);
     let mut lines = vec![paint(options.palette.strong, &run.detail), String::new()];
     lines.extend(listing.lines(&shown, room));
-    if shown.len() < events.len() {
-        let steps = pluralize(events.len() as u64, "step");
+    if listing.shown.len() < step_count(events) {
+        let steps = pluralize(step_count(events) as u64, "step");
         let footer = format!("  earlier and repeated steps are left out; -v shows all {steps}");
         lines.extend([String::new(), paint(options.palette.dim, &footer)]);
     }

@@ -122,7 +122,7 @@ fn offending_locations(violation: &Violation, resolve: Resolver<'_>) -> Vec<Valu
     let steps = steps.filter_map(|(event, frame)| {
         let mut step = location(&frame.path, Some(frame.line as usize), resolve)?;
         step["message"] = message(&match &event.statement {
-            Some(statement) => format!("{}: {}", event.actor, one_line(&statement.sql)),
+            Some(statement) => format!("{}: {}", event.actor, one_line(&statement.text())),
             None => event.actor.to_string(),
         });
         Some(step)

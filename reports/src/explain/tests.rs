@@ -70,6 +70,7 @@ fn consecutive_writes_to_one_row_share_a_clause() {
         statement: None,
         outcome: None,
         stack: Vec::new(),
+        is_hidden: false,
     });
     let trace = trace(Vec::new());
     let narrator = Narrator {
@@ -112,6 +113,7 @@ fn an_old_snapshot_is_named_only_if_the_missed_change_was_committed_before_the_r
             statement: None,
             outcome: None,
             stack: Vec::new(),
+            is_hidden: false,
         });
         let transaction = |id: &u8| OpenTransaction {
             session: SessionId(*id),

@@ -47,10 +47,12 @@ pub(super) fn folds(run: &Run) -> Vec<RangeInclusive<usize>> {
         return Vec::new();
     }
     let opening = opening_step(run);
-    spans(run, |number, step| {
+    let mut folds = spans(run, |number, step| {
         let mut real = step.actions.iter().flat_map(|action| &action.real);
         !step.is_relevant && number != opening && real.all(|real| real.matches)
-    })
+    });
+    folds.retain(|fold| !fold.clone().all(|number| run.steps[number - 1].is_hidden()));
+    folds
 }
 
 /// Returns the longest ranges of step numbers in which every step satisfies `includes`.

@@ -215,6 +215,13 @@ pub struct Finding {
 }
 
 impl Step {
+    /// Returns whether the timeline omits this step. One at which a real server differs is always shown.
+    pub(super) fn is_hidden(&self) -> bool {
+        let is_hidden =
+            |action: &Action| action.frame.is_hidden && action.real.iter().all(|real| real.matches);
+        matches!(&self.actions[..], [action] if is_hidden(action))
+    }
+
     /// Creates a step from the events between two states.
     pub fn from_events(events: &[Event]) -> Step {
         let action = |frame| Action { frame, real: None };

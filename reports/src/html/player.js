@@ -69,7 +69,7 @@ function showStep(run, wanted) {
   for (const fold of foldsOf(run)) fold.classList.toggle("current", contains(fold.dataset.steps, step));
   const number = Math.max(step, 1);
   const rows = foldOver(run, number) ?? run.querySelector(`[data-step="${number}"]`);
-  if (rows) reveal(run.querySelector(".timeline"), rows);
+  if (rows && !rows.hidden) reveal(run.querySelector(".timeline"), rows);
   return step;
 }
 
@@ -82,10 +82,10 @@ function openStep(run, wanted) {
   showStep(run, step);
 }
 
-/** Returns the nearest step in a direction (1 or -1) that is not folded, or `step` if there is none. */
+/** Returns the nearest step in a direction (1 or -1) that is neither folded nor hidden, or `step` if there is none. */
 function neighbor(run, step, direction) {
   let next = step + direction;
-  while (foldOver(run, next)) next += direction;
+  while (foldOver(run, next) || run.querySelector(`[data-step="${next}"]`)?.hidden) next += direction;
   return next < 0 || next > sliderOf(run).max ? step : next;
 }
 

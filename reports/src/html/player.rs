@@ -87,6 +87,10 @@ fn step(view: &View<'_>, number: usize) -> Vec<Markup> {
     let mut fragments = vec![html! {
         h2 { "Step " (number) @if step.is_relevant { " " span.failed { "· part of the " (noun) } } }
     }];
+    if step.is_hidden() {
+        fragments.push(html! { p.muted { "The driver prepares a statement." } });
+        return fragments;
+    }
     for action in &step.actions {
         fragments.extend(action_details(view, number, action));
     }

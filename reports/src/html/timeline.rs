@@ -7,7 +7,7 @@ use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::Loss;
 
 use super::text::{self, View};
-use super::{Action, focus, source};
+use super::{Action, Step, focus, source};
 use crate::frame::{EventKind, Frame, OutcomeDetail, Tone};
 use crate::layout::{duration, pluralize};
 use crate::shorten::shorten_statement;
@@ -40,8 +40,8 @@ pub(super) fn render(view: &View<'_>) -> Markup {
                     @if let Some(fold) = fold.filter(|fold| *fold.start() == number) {
                         (fold_row(view, fold))
                     }
-                    tbody.relevant[step.is_relevant].folded[fold.is_some()] data-step=(number) {
-                        @for at in 0..step.actions.len() {
+                    tbody.relevant[step.is_relevant].folded[fold.is_some()] data-step=(number) hidden[step.is_hidden()] {
+                        @for at in (0..step.actions.len()).filter(|_| !step.is_hidden()) {
                             (row(view, number, at, &mut activities, &quiet))
                         }
                     }
@@ -50,11 +50,15 @@ pub(super) fn render(view: &View<'_>) -> Markup {
             @if !folds.is_empty() {
                 label.option.unfold {
                     input type="checkbox" autocomplete="off";
-                    "Show all " (view.last_step()) " steps"
+                    "Show all " (shown_count(&view.run.steps)) " steps"
                 }
             }
         }
     }
+}
+
+fn shown_count(steps: &[Step]) -> u64 {
+    steps.iter().filter(|step| !step.is_hidden()).count() as u64
 }
 
 /// Returns for each session's column whether to hide it while the collapsed ranges of steps,
@@ -80,7 +84,7 @@ fn fold_row(view: &View<'_>, steps: &RangeInclusive<usize>) -> Markup {
             tr {
                 td colspan=(view.columns.len() + 1) {
                     button type="button" aria-expanded="false" {
-                        span { (pluralize((last - first + 1) as u64, "other step")) }
+                        span { (pluralize(shown_count(&view.run.steps[first - 1..*last]), "other step")) }
                     }
                 }
             }

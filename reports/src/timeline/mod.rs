@@ -73,7 +73,7 @@ impl<'a> Timeline<'a> {
         }
         let mut drawing = Renderer::new(self);
         drawing.header();
-        for (index, frame) in self.frames.iter().enumerate() {
+        for (index, frame) in self.shown_frames() {
             drawing.frame(index, frame);
         }
         let Renderer {
@@ -81,6 +81,12 @@ impl<'a> Timeline<'a> {
         } = drawing;
         out.push_str(&self.statements(&shortened));
         out
+    }
+
+    /// Returns the events to draw, with their indexes. A hidden event is drawn only if it has a note.
+    fn shown_frames(&self) -> impl Iterator<Item = (usize, &'a Frame)> {
+        let frames = self.frames.iter().enumerate();
+        frames.filter(|(index, frame)| !frame.is_hidden || self.notes.contains_key(index))
     }
 
     /// Lists in full the outcomes that may have been truncated.
@@ -106,7 +112,7 @@ impl<'a> Timeline<'a> {
     fn statements(&self, shortened: &[bool]) -> String {
         let mut order: Vec<&Statement> = Vec::new();
         let mut numbers: Vec<Vec<String>> = Vec::new();
-        for (index, frame) in self.frames.iter().enumerate() {
+        for (index, frame) in self.shown_frames() {
             let Some(statement) = &frame.statement else {
                 continue;
             };

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::{Choice, Event, Statement};
-use rowlock_model::{Outcome, Property};
+use rowlock_model::{Outcome, Property, Value};
 
 use super::compare::{describe, outcomes_match};
 use super::deadlines::{Pacer, Timeouts};
 use super::execute::{Effects, EventSource, Operation, PlannedEvent, StepEnd, format_outcome, ok};
+use super::recorded::as_recorded;
+use super::relative_times::{ReplayStart, has_relative_time};
 use super::server_ids::IdMap;
 use super::session_table::{InFlight, Response, SessionConfig, SessionTable, Setup};
 use super::signals::{Signals, is_notification_wait, local_action};
@@ -71,6 +73,8 @@ pub(super) struct FileSource<'a> {
     ids: IdMap,
     /// Maps the timestamps that each process read to those of this server.
     timestamps: TimestampMap,
+    /// The start of the replay, if a statement of the file has a time that is relative to it.
+    start: Option<ReplayStart>,
 }
 
 impl EventSource for FileSource<'_> {
@@ -83,6 +87,9 @@ impl EventSource for FileSource<'_> {
         let Some(event) = events.get(number) else {
             return Ok(None);
         };
+        if number == 0 {
+            self.start = self.read_start(sessions)?;
+        }
         let next = events.get(number + 1);
         let resumed = next.filter(|next| matches!(next.choice, Choice::Resume(_)));
         let first = resumed.map(|next| self.slot(sessions, &next.actor, None));
@@ -141,7 +148,7 @@ impl EventSource for FileSource<'_> {
         {
             done.own_outcome = Some(done.others.remove(at).outcome());
         }
-        let verdict = self.compare(sessions, event, done);
+        let verdict = self.compare(sessions, number, done);
         sessions.early_responses.extend(done.others.iter().cloned());
         Ok(verdict)
     }
@@ -180,13 +187,42 @@ impl EventSource for FileSource<'_> {
 
 impl FileSource<'_> {
     pub(super) fn new(file: &ScheduleFile) -> FileSource<'_> {
+        // The UUIDs that a real server generates carry no mark.
+        let mut ids = if file.is_from_real_server() {
+            IdMap::for_programs(&file.server_ids)
+        } else {
+            IdMap::new(&file.server_ids)
+        };
+        ids.adopt(&Value::Text(file.setup.clone().unwrap_or_default()));
         FileSource {
             file,
             had_unobserved_wait: false,
             signals: Signals::default(),
-            ids: IdMap::new(&file.server_ids),
+            ids,
             timestamps: TimestampMap::default(),
+            start: None,
         }
+    }
+
+    /// Reads the server's clock, if the file is an order of programs whose statements have relative times.
+    fn read_start(
+        &self,
+        sessions: &mut SessionTable<'_>,
+    ) -> Result<Option<ReplayStart>, ReplayError> {
+        let events = self.file.schedule.events.iter();
+        let mut statements = events.flat_map(|event| &event.statement);
+        if self.file.conditions.is_empty() || !statements.any(has_relative_time) {
+            return Ok(None);
+        }
+        let now = sessions.query("SELECT CURRENT_TIMESTAMP(6)")?;
+        let now = now.unwrap_or_default();
+        Ok(match now.rows.first().and_then(|row| row.first()) {
+            Some(Value::Timestamp(micros) | Value::TimestampTz(micros)) => Some(ReplayStart {
+                micros: *micros,
+                dialect: self.file.database,
+            }),
+            _ => None,
+        })
     }
 
     /// Returns the index of the session with this label, registering it if it first connects in the
@@ -271,11 +307,24 @@ impl FileSource<'_> {
     /// Returns the statement with the file's server-assigned IDs and timestamps replaced by those
     /// of this server.
     fn translate(
-        &self,
+        &mut self,
         event: &Event,
         statement: &Statement,
         number: usize,
     ) -> Result<Statement, ReplayError> {
+        let mut sent = statement.clone();
+        let text = Value::Text(Arc::clone(&statement.sql));
+        for value in statement.args.iter().chain([&text]) {
+            self.ids.adopt(value);
+        }
+        // Some drivers write their arguments into the SQL.
+        if let Ok(Value::Text(sql)) = self.ids.translate(&text) {
+            sent.sql = sql;
+        }
+        // A replay frees the server connection of a pooler only between complete exchanges.
+        if let Some(extended) = &mut sent.extended {
+            extended.omits_sync &= self.file.pooler == 0;
+        }
         let args = statement.args.iter().map(|arg| {
             let arg = self.ids.translate(arg).map_err(|unknown| {
                 format!(
@@ -290,28 +339,38 @@ impl FileSource<'_> {
             number: number + 1,
             message,
         })?;
-        Ok(Statement {
-            args,
-            ..statement.clone()
-        })
+        sent.args = args;
+        if let Some(start) = self.start {
+            start.resolve(&mut sent);
+        }
+        Ok(sent)
     }
 
     fn compare(
         &mut self,
         sessions: &SessionTable<'_>,
-        event: &Event,
+        number: usize,
         done: &Effects,
     ) -> StepVerdict {
+        let event = &self.file.schedule.events[number];
         let Some(expected) = &event.outcome else {
             return StepVerdict::Same;
         };
         let lost = matches!(event.choice, Choice::LoseConnection(..));
-        let actual = done.own_outcome.clone().unwrap_or_else(ok);
+        let received = done.own_outcome.clone().unwrap_or_else(ok);
         if lost {
             return StepVerdict::Same;
         }
+        let actual = if self.file.conditions.is_empty() {
+            received.clone()
+        } else {
+            as_recorded(expected, &received)
+        };
         if outcomes_match(expected, &actual, &mut self.ids) {
-            self.timestamps.record(event, &actual);
+            self.timestamps.record(event, &received);
+            return StepVerdict::Same;
+        }
+        if self.file.is_local_query(number) && matches!(actual, Outcome::Done(_)) {
             return StepVerdict::Same;
         }
         let expected_text = describe(expected, &actual);

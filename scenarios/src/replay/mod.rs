@@ -14,6 +14,8 @@ pub mod free;
 mod mirror;
 mod pinned_source;
 mod plans;
+mod recorded;
+mod relative_times;
 mod server_ids;
 mod session_table;
 mod signals;

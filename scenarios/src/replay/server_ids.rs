@@ -94,6 +94,11 @@ impl IdMap {
         }
     }
 
+    /// See [`UuidMap::adopt`].
+    pub(super) fn adopt(&mut self, value: &Value) {
+        self.uuids.adopt(value);
+    }
+
     /// Maps an argument to the value that the other server expects.
     ///
     /// # Errors

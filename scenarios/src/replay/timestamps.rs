@@ -35,7 +35,7 @@ impl TimestampMap {
         let mut readings = Vec::new();
         for (expected, actual) in expected.rows.iter().zip(actual.rows.iter()) {
             for (expected, actual) in expected.iter().zip(actual.iter()) {
-                if matches!(expected, Value::Timestamp(_) | Value::TimestampTz(_)) {
+                if matches!(actual, Value::Timestamp(_) | Value::TimestampTz(_)) {
                     readings.push(Reading {
                         process: process.to_owned(),
                         step: event.step.clone(),

@@ -91,16 +91,37 @@ impl UuidMap {
         }
     }
 
+    fn find(&self, text: &str, from: usize) -> Option<UuidMatch> {
+        if self.pairs_unmarked {
+            find_unmarked(text, from)
+        } else {
+            find(text, from)
+        }
+    }
+
+    /// Pairs each UUID of `value` that has no partner yet with itself, unless the simulator has generated it.
+    /// `value` is something that a client sends, so such a UUID is a constant or comes from the client.
+    pub(super) fn adopt(&mut self, value: &Value) {
+        match value {
+            Value::Text(text) if self.pairs_unmarked => {
+                let mut from = 0;
+                while let Some(found) = self.find(text, from) {
+                    if self.pairs.iter().all(|(known, _)| *known != found.digits) {
+                        self.pairs.push((found.digits.clone(), found.digits));
+                    }
+                    from = found.end;
+                }
+            }
+            Value::Array(items) => items.iter().for_each(|item| self.adopt(item)),
+            _ => {}
+        }
+    }
+
     /// Returns whether two strings are equal up to the mapping. Pairs UUIDs that have not occurred
     /// before.
     pub(super) fn unify(&mut self, expected: &str, actual: &str) -> bool {
-        let find = if self.pairs_unmarked {
-            find_unmarked
-        } else {
-            find
-        };
         let mut from = 0;
-        while let Some(found) = find(expected, from) {
+        while let Some(found) = self.find(expected, from) {
             if expected[from..found.start] != *actual.get(from..found.start).unwrap_or("\0") {
                 return false;
             }
@@ -158,7 +179,7 @@ impl UuidMap {
             Value::Text(text) => {
                 let mut out = String::new();
                 let mut from = 0;
-                while let Some(found) = find(text, from) {
+                while let Some(found) = self.find(text, from) {
                     out.push_str(&text[from..found.start]);
                     let matched = &text[found.start..found.end];
                     let upper = matched.chars().any(|c| c.is_ascii_uppercase());

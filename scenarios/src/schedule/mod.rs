@@ -22,6 +22,10 @@ use crate::source::{FileError, Source};
 /// The first line of a schedule file.
 pub const HEADER: &str = "rowlock schedule 1";
 
+/// The name of the `with` header that lists the events whose queries use no table, sequence or lock,
+/// counted from 1. A driver sends such queries to learn about the server, so a replay accepts any rows.
+pub const LOCAL_QUERIES: &str = "local-queries";
+
 /// A schedule, with the database setup and process definitions needed to replay it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScheduleFile {
@@ -126,6 +130,23 @@ pub fn with_valid_labels(file: &ScheduleFile) -> ScheduleFile {
 }
 
 impl ScheduleFile {
+    /// Returns the value of the `with` header of this name.
+    pub(crate) fn condition(&self, name: &str) -> Option<&str> {
+        let found = self.conditions.iter().find(|(key, _)| key == name);
+        found.map(|(_, value)| value.as_str())
+    }
+
+    /// Returns whether [`LOCAL_QUERIES`] lists the event with the index `at`.
+    pub(crate) fn is_local_query(&self, at: usize) -> bool {
+        let listed = self.condition(LOCAL_QUERIES).unwrap_or_default();
+        listed.split(' ').any(|number| number.parse() == Ok(at + 1))
+    }
+
+    /// Returns whether the file has the results that programs got from a real server.
+    pub fn is_from_real_server(&self) -> bool {
+        matches!(self.condition("stage"), Some("server" | "server-episodes"))
+    }
+
     /// Returns the finding that the schedule shows. The file does not record its subjects.
     pub fn finding(&self) -> Option<Finding> {
         self.kind.map(Finding::of)

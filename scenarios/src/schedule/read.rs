@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_model::extended::Extended;
 use rowlock_model::finding::FindingKind;
 use rowlock_model::plan::{PlanChoice, PlanForcing, StatementPlan};
 use rowlock_model::schedule::{
-    Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
-    StatementKind,
+    Choice, Event, Granularity, Loss, ProcessId, ProtocolStep, RequestId, Schedule, SessionId,
+    Statement, StatementKind,
 };
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
@@ -364,6 +365,29 @@ fn force(
     Ok(())
 }
 
+/// Reads the rest of a line that starts with `key` and describes a step of the extended query protocol.
+fn read_extended(
+    key: &str,
+    cursor: &mut Cursor<'_>,
+    extended: &mut Extended,
+) -> Result<(), ParseMessage> {
+    cursor.skip_spaces();
+    match key {
+        "types" => {
+            extended.parameter_types = vec![cursor.number()?];
+            while cursor.take(",") {
+                cursor.skip_spaces();
+                extended.parameter_types.push(cursor.number()?);
+            }
+        }
+        "no" if cursor.take("sync") => extended.omits_sync = true,
+        "takes" if cursor.take("snapshot") => extended.takes_snapshot = true,
+        "takes" if cursor.take("lock") => extended.takes_lock = true,
+        _ => return Err("expected `no sync`, `takes snapshot` or `takes lock`".into()),
+    }
+    Ok(())
+}
+
 /// Runs `read` and requires it to consume the rest of the line.
 fn parse_to_end<T>(
     line: &Line<'_>,
@@ -582,15 +606,22 @@ fn event<'a>(
     if !cursor.is_at_end() {
         let is_quoted = cursor.rest().starts_with(":=");
         let sql = text(line, &mut cursor, lines)?;
+        let kind = if is_quoted && !needs_quotes(&sql) {
+            StatementKind::Sql
+        } else {
+            implied_kind(&sql)
+        };
+        let parsed = sql.strip_prefix(ProtocolStep::Parse.comment());
+        let sent = match parsed.and_then(|rest| rest.strip_prefix(' ')) {
+            Some(parsed) if kind != StatementKind::Sql => {
+                Statement::protocol(ProtocolStep::Parse, Some(parsed))
+            }
+            _ => Statement::new(sql, Vec::new()),
+        };
         statement = Some(Statement {
-            kind: if is_quoted && !needs_quotes(&sql) {
-                StatementKind::Sql
-            } else {
-                implied_kind(&sql)
-            },
-            sql,
-            args: Vec::new(),
+            kind,
             batch,
+            ..sent
         });
     } else if batch {
         return Err(line.problem_at(&cursor, "expected `: ` and the script".into()));
@@ -606,6 +637,10 @@ fn event<'a>(
                     c.skip_spaces();
                     c.values(None)
                 })?;
+            }
+            ("types" | "no" | "takes", Some(statement), None) => {
+                let read = |c: &mut Cursor<'_>| read_extended(key, c, statement.extended_mut());
+                parse_to_end(&line, &mut cursor, read)?;
             }
             ("->", _, None) => {
                 cursor.take("> ");

@@ -158,12 +158,13 @@ impl ScheduleFile {
                 StatementKind::Sql if implied_kind(&statement.sql) != StatementKind::Sql => {
                     quoted(&statement.sql)
                 }
-                _ => text(&statement.sql),
+                _ => text(&statement.text()),
             };
         }
         writeln!(f, "{line}")?;
         if let Some(statement) = &event.statement {
             args(f, statement)?;
+            write_extended(f, statement)?;
         }
         match &event.outcome {
             Some(outcome) => write_outcome(f, outcome, event.statement.as_ref()),
@@ -309,6 +310,25 @@ fn args(f: &mut fmt::Formatter<'_>, statement: &Statement) -> fmt::Result {
     } else {
         writeln!(f, "  args {}", values(&statement.args))
     }
+}
+
+fn write_extended(f: &mut fmt::Formatter<'_>, statement: &Statement) -> fmt::Result {
+    let Some(extended) = &statement.extended else {
+        return Ok(());
+    };
+    if !extended.parameter_types.is_empty() {
+        let types = Vec::from_iter(extended.parameter_types.iter().map(u32::to_string));
+        writeln!(f, "  types {}", types.join(", "))?;
+    }
+    let flags = [
+        (extended.omits_sync, "no sync"),
+        (extended.takes_snapshot, "takes snapshot"),
+        (extended.takes_lock, "takes lock"),
+    ];
+    for (_, line) in flags.iter().filter(|(is_set, _)| *is_set) {
+        writeln!(f, "  {line}")?;
+    }
+    Ok(())
 }
 
 fn write_outcome(

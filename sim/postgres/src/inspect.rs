@@ -31,14 +31,16 @@ impl Postgres {
         let locks = inspector.locks();
         let has_lock_timeout =
             |session: &SessionId| self.store.session(*session).settings.get().lock_timeout_ms > 0;
-        let clients = self.store.sessions().filter_map(client);
+        let has_snapshot = |session: &SessionId| self.has_lasting_snapshot(*session) == Some(true);
+        let clients = || self.store.sessions().filter_map(client);
         ServerState {
             tables: tables.map(|table| inspector.table(table)).collect(),
             transactions: inspector.transactions(),
             waits: wait_edges(&self.waits(), &locks),
             locks,
             non_tables: inspector.non_tables(),
-            with_lock_timeout: clients.filter(has_lock_timeout).collect(),
+            with_lock_timeout: clients().filter(has_lock_timeout).collect(),
+            with_snapshot: clients().filter(has_snapshot).collect(),
         }
     }
 }

@@ -87,7 +87,8 @@ impl StartTime {
     }
 
     /// Rewrites the timestamps of a counterexample relative to this time, as in `start+00:00:30`,
-    /// so that equal counterexamples are displayed identically. The result cannot be replayed.
+    /// so that equal counterexamples are displayed identically. A replay of the statements alone
+    /// counts these times from its own start.
     pub fn make_relative(&self, violation: &mut Violation) {
         violation.detail = self.in_text(&violation.detail);
         for (_, output) in &mut violation.output {
@@ -103,6 +104,9 @@ impl StartTime {
         for event in &mut violation.schedule.events {
             if let Some(statement) = &mut event.statement {
                 statement.sql = self.in_text(&statement.sql).into();
+                if let Some(sql) = statement.parsed_sql().map(|sql| self.in_text(sql)) {
+                    statement.extended_mut().parsed_sql = Some(sql.into());
+                }
                 statement.args = statement
                     .args
                     .iter()

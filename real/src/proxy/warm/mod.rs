@@ -339,7 +339,12 @@ impl Execution<'_> {
         let connections = &self.connections;
         let all = 0..connections.len();
         let mut active = Vec::from_iter(all.filter(|at| connections[*at].is_active()));
-        active.sort_by_key(|at| connections[*at].held.as_ref().map(|held| held.step().sql));
+        active.sort_by_key(|at| {
+            connections[*at]
+                .held
+                .as_ref()
+                .map(|held| held.step().text())
+        });
         for at in active {
             self.assign_number(at);
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rowlock_model::Property;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::finding::Finding;
-use rowlock_model::inspection::Trace;
+use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::leftover::Leftover;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::Event;
@@ -325,6 +325,8 @@ pub(crate) struct Breach {
 #[derive(Debug)]
 pub(crate) struct DataFlow {
     pub(crate) trace: Trace,
+    /// The table locks and the snapshots before the first step and after each step.
+    pub(crate) holdings: Vec<ServerState>,
     /// The reads and writes of each step. The field `property_input`, which says what the violated
     /// property has checked, is set for the last of the [`RunRecord::breaches`]. The run is
     /// compared with the serial runs only later, so a caller that reports a violation from that

@@ -300,7 +300,7 @@ impl Runner for ServerRunner<'_> {
         self.told_idle.append(&mut self.histories.told_idle);
         if !self.told_idle.is_empty() {
             let sent = record.events.iter().flat_map(|event| &event.statement);
-            self.statements.extend(sent.map(|s| Arc::clone(&s.sql)));
+            self.statements.extend(sent.map(|sent| sent.text()));
         }
         Ok(record)
     }

@@ -56,8 +56,9 @@ impl Execution<'_> {
             if position == 0 {
                 let events = self.events.iter().skip(earlier_events);
                 let sent = events.filter_map(|event| event.statement.as_ref());
-                record.first_statements =
-                    sent.map(|sent| shape(&sent.sql, case.database)).collect();
+                record.first_statements = sent
+                    .map(|sent| shape(&sent.text(), case.database))
+                    .collect();
             }
             if let Some(known) = plan.expected.get(position) {
                 let checked = self.check_turn(case, known);
@@ -217,7 +218,8 @@ impl Execution<'_> {
             has_written,
         };
         let statements = self.events.iter().filter_map(|e| e.statement.as_ref());
-        let statements = statements.map(|statement| &*statement.sql);
+        let texts = Vec::from_iter(statements.map(|statement| statement.text()));
+        let statements = texts.iter().map(|text| &**text);
         let body = response.as_ref().map(|response| &*response.body);
         let body = body.filter(|body| !body.starts_with('<'));
         match turn.departure(&[result], statements, case.database) {

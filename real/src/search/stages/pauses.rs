@@ -178,7 +178,7 @@ impl PausedRuns {
         let order = run.path.order();
         if counterexample.is_some() {
             let sent = run.events.iter().flat_map(|event| &event.statement);
-            let reaches = sent.filter_map(|statement| runner.reach(&statement.sql));
+            let reaches = sent.filter_map(|statement| runner.reach(&statement.text()));
             self.written.extend(reaches.flat_map(|reach| reach.written));
         }
         for (at, process) in processes.iter().enumerate() {
@@ -313,7 +313,8 @@ fn summarize(
 ) -> StepSummary {
     let dialect = options.case.database;
     let event = run.events[step.events.clone()].first();
-    let sql = event.and_then(|event| Some(&*event.statement.as_ref()?.sql));
+    let sql = event.and_then(|event| Some(event.statement.as_ref()?.text()));
+    let sql = sql.as_deref();
     let reach = sql.and_then(|sql| runner.reach(sql));
     let uses_only_cache = reach.iter().zip(options.test).any(|(reach, test)| {
         let written = Some(&reach.written).filter(|tables| !tables.is_empty());

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use rowlock_model::extended::mark_parses;
 use rowlock_model::finding::FindingKind;
 use rowlock_model::observed::{Observed, ObservedInput, WindowStart};
 use rowlock_model::verdict::Violation;
@@ -180,8 +181,10 @@ fn run_traced(
         flow.observed.property_input = property_input(&violation.property, judgment, &flow);
         let start = found.window_start.as_ref();
         flow.observed.window_start = start.and_then(|start| in_events(start, &run.path));
+        let sessions = flow.trace.sessions.clone();
         violation.trace = Some(Box::new(flow.trace));
         (options.explain)(&mut violation, &flow.observed);
+        mark_parses(&mut violation, &sessions, &flow.holdings);
     } else {
         // The story of a job still lists the statements that the workers repeat.
         let unknown = Observed {

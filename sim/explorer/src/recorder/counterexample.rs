@@ -3,6 +3,7 @@
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::cause::Cause;
+use rowlock_model::extended::mark_parses;
 use rowlock_model::finding::Finding;
 use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::SessionId;
@@ -32,6 +33,13 @@ impl Explorer {
     }
 }
 
+fn counterexamples(exploration: &mut Exploration) -> impl Iterator<Item = &mut Violation> {
+    let first = exploration.verdict.violation_mut().into_iter();
+    first
+        .chain(&mut exploration.others)
+        .chain(&mut exploration.plans.warnings)
+}
+
 impl ActiveExploration {
     /// Adds a trace and the call stacks of programs to each counterexample, if traces were
     /// requested. No search may follow, because the server keeps the additional state that
@@ -41,12 +49,9 @@ impl ActiveExploration {
         if !self.records_traces {
             return;
         }
-        let mut violations = Vec::from_iter(exploration.verdict.violation_mut());
-        violations.extend(&mut exploration.others);
-        violations.extend(&mut exploration.plans.warnings);
         let _grace = limits::grace_period(&self.limits);
         let tolerated = self.global.config.tolerated.clone();
-        for violation in violations {
+        for violation in counterexamples(exploration) {
             let own = violation.finding.clone();
             let others = tolerated
                 .iter()
@@ -66,6 +71,13 @@ impl ActiveExploration {
         };
         if !self.global.config.is_live && exploration.violations().any(may_hide_race) {
             self.separate_races(exploration, unwanted);
+        }
+        // This comes last, because a replay is compared with events that have no marks.
+        for violation in counterexamples(exploration) {
+            if let Some(trace) = violation.trace.take() {
+                mark_parses(violation, &trace.sessions, &trace.states);
+                violation.trace = Some(trace);
+            }
         }
     }
 

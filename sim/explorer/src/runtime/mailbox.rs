@@ -161,7 +161,25 @@ impl HostRequest {
         matches!(&**request, ClientRequest::Extended(step, _) if step.action == ExtendedAction::Describe)
     }
 
-    /// Returns the request as a schedule records it.
+    /// Returns the [statement](Self::statement) with the details that a replay without the program needs.
+    pub(crate) fn recorded(&self, dialect: Dialect) -> Option<Statement> {
+        let mut statement = self.statement()?;
+        let HostRequest::Client(_, request) = self else {
+            return Some(statement);
+        };
+        let ClientRequest::Extended(step, _) = &**request else {
+            return Some(statement);
+        };
+        if self.only_prepares() {
+            statement.extended_mut().parsed_sql = Some(Arc::clone(&step.sql));
+        }
+        if dialect == Dialect::Postgres && step.action != ExtendedAction::Sync {
+            statement = statement.sent_with(&step.parameter_types, step.syncs);
+        }
+        Some(statement)
+    }
+
+    /// Returns the kind, the text and the arguments of the request.
     pub(crate) fn statement(&self) -> Option<Statement> {
         let without_sql = |step| Statement {
             batch: true,

@@ -342,7 +342,8 @@ impl GlobalState {
             let trie = &self.tries[self.config.actors[process].trie];
             Some(trie.node(node).host_request(at).clone())
         });
-        let statement = request.filter(|_| sent).and_then(|r| r.statement());
+        let request = request.filter(|_| sent);
+        let statement = request.and_then(|request| request.recorded(self.db.dialect()));
         Event {
             choice,
             actor,

@@ -241,14 +241,18 @@ impl Postgres {
 
     /// See [`SessionReport::awaits_snapshot`].
     fn awaits_snapshot(&self, session: SessionId) -> bool {
-        let transaction = self.store.session(session).transaction;
-        transaction.is_some_and(|transaction| {
-            let keeps_snapshot = matches!(
-                transaction.modes.isolation,
-                Isolation::RepeatableRead | Isolation::Serializable
-            );
-            keeps_snapshot && transaction.snapshot.is_none()
-        })
+        self.has_lasting_snapshot(session) == Some(false)
+    }
+
+    /// Returns whether the session's transaction has taken the snapshot that all its statements use,
+    /// or `None` if the session is not in a transaction at such an isolation level.
+    pub(crate) fn has_lasting_snapshot(&self, session: SessionId) -> Option<bool> {
+        let transaction = self.store.session(session).transaction?;
+        let keeps_snapshot = matches!(
+            transaction.modes.isolation,
+            Isolation::RepeatableRead | Isolation::Serializable
+        );
+        keeps_snapshot.then_some(transaction.snapshot.is_some())
     }
 
     /// Returns and clears what has been collected for a session.

@@ -418,12 +418,15 @@ impl Tracer {
         session.of_request(&statement.sql, self.dialect, is_idle, ask)
     }
 
-    /// Reads the current table locks, and stores them as the state after the first `steps` steps of
+    /// Reads the current table locks and snapshots, and stores them as the state after the first `steps` steps of
     /// the run. Does nothing except on PostgreSQL.
     fn read_table_locks(&mut self, run: &mut Execution<'_>, steps: usize) {
         if self.dialect == Dialect::Postgres {
             let pids = Vec::from_iter(run.connections.iter().map(Connection::pid));
-            let state = table_locks::read(&mut run.observer, &pids);
+            let mut state = table_locks::read(&mut run.observer, &pids);
+            if let Some(state) = &mut state {
+                state.with_snapshot = table_locks::with_snapshot(&mut run.observer, &pids);
+            }
             self.table_locks.extend(state.map(|state| (steps, state)));
         }
     }
@@ -601,6 +604,7 @@ impl Tracer {
             .sent
             .iter()
             .filter_map(|s| Some((s.end?, s.alone.clone())));
+        let holdings = Vec::from_iter((0..=events.len()).map(|steps| self.reading(steps)));
         let observed = Observed {
             dialect: self.dialect,
             window_start: None,
@@ -611,7 +615,11 @@ impl Tracer {
             tables: self.tables.into_iter().map(|t| t.description).collect(),
             reports: self.reports,
         };
-        Some(DataFlow { trace, observed })
+        Some(DataFlow {
+            trace,
+            holdings,
+            observed,
+        })
     }
 }
 

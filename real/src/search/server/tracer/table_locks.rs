@@ -54,6 +54,16 @@ pub(super) fn read(observer: &mut DbSession, pids: &[i32]) -> Option<ServerState
     Some(state)
 }
 
+/// Returns the sessions that have a snapshot, numbered as in [`read`].
+pub(super) fn with_snapshot(observer: &mut DbSession, pids: &[i32]) -> Vec<SessionId> {
+    let sql = "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_xmin IS NOT NULL";
+    let rows = observer.query(sql, &[]).unwrap_or_default().rows;
+    let has_snapshot = |pid: i32| rows.iter().any(|row| row[0].as_int() == Some(pid.into()));
+    let sessions = (0..=u8::MAX).map(SessionId).zip(pids);
+    let holders = sessions.filter(|(_, pid)| has_snapshot(**pid));
+    holders.map(|(session, _)| session).collect()
+}
+
 fn is_strong(lock: &LockEntry) -> bool {
     TableLockMode::of(lock).is_some_and(TableLockMode::is_strong)
 }
@@ -125,15 +135,19 @@ impl Tracer {
         awaited(&after.locks, SessionId(last.connection as u8), locks)
     }
 
+    /// Returns all table locks and snapshots after a number of steps. They are not read before a step
+    /// that sends no request, such as a statement that resumes after a wait, so the next reading is used.
+    pub(super) fn reading(&self, steps: usize) -> ServerState {
+        let next = self.table_locks.range(steps..).next();
+        next.map(|(_, state)| state.clone()).unwrap_or_default()
+    }
+
     /// Returns the table locks after a number of steps. It omits the tables on which no lock of the
     /// run is strong enough to block a query or a write.
     pub(super) fn table_state(&self, steps: usize) -> ServerState {
         let all = self.table_locks.values().flat_map(|state| &state.locks);
         let strong = Vec::from_iter(all.chain(&self.closing_request).filter(|l| is_strong(l)));
-        // The locks are not read before a step that sends no request, such as a statement that
-        // resumes after a wait, so use the next reading.
-        let next = self.table_locks.range(steps..).next();
-        let mut state = next.map(|(_, state)| state.clone()).unwrap_or_default();
+        let mut state = self.reading(steps);
         let matters = |lock: &LockEntry| strong.iter().any(|other| other.is_on_object_of(lock));
         state.locks.retain(matters);
         state

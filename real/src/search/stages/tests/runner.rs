@@ -309,6 +309,7 @@ fn add_trace(record: &mut RunRecord, case: &Case, lines: &[u32]) {
         .collect();
     record.data_flow = Some(DataFlow {
         trace: Trace::default(),
+        holdings: Vec::new(),
         observed: Observed {
             dialect: case.database,
             failed: None,
