@@ -283,7 +283,7 @@ fn tries_a_dummy_write(database: &str) -> Result<(), Failed> {
     assert_eq!(fix["kind"], "dummy-write", "{fixes}");
     assert_eq!(fix["new_errors"].as_array().map(Vec::len), Some(1), "{fix}");
     assert_eq!(fix["new_errors"][0][0], "40001", "{fix}");
-    assert_eq!(fixes["alternative"]["level"], "serializable", "{fixes}");
+    assert_eq!(fixes["found"][1]["level"], "serializable", "{fixes}");
     let write = &fix["statements"][0]["before"];
     let step = format!(r#"{{ sql = {write}, retry = ["serialization"] }},"#);
     let (lines, _) = check(&[scenario(&step)], &["--on", database], 0)?;

@@ -244,15 +244,6 @@ impl<'a> History<'a> {
         calls(stack.map_or(&[], Vec::as_slice))
     }
 
-    /// Returns the source code around the calls that have led to `sent`, or the SQL of its step as the
-    /// script spells it.
-    pub(super) fn source(&self, sent: &Sent<'_>) -> String {
-        let lines = self.stack(sent).iter().flat_map(|frame| &frame.excerpt);
-        let lines = lines.map(|(_, line)| format!("{line}\n"));
-        let script = sent.site.step.as_ref().map(|_| sent.site.sql.to_string());
-        lines.chain(script).collect()
-    }
-
     /// Returns whether a driver has sent `sent` on its own, in preparation for the next statement, as
     /// with an implicit `BEGIN`. Both statements then have the same call stack.
     pub(super) fn is_implicit(&self, sent: &Sent<'a>) -> bool {

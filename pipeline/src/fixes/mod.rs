@@ -215,8 +215,8 @@ fn may_be_fixed_by_trial(violation: &Violation) -> bool {
 
 /// Derives the candidate fixes for a violation and tries them in order, until one removes the race.
 /// If that one is a lock which causes new errors, such as deadlocks, the remaining candidates are
-/// tried in search of a better one. If it is a dummy write, a higher isolation level is tried as its
-/// alternative.
+/// tried in search of a better one. If it is a higher isolation level, the dummy writes are still tried,
+/// and one that works is put before it.
 fn find(
     case: &Case,
     (exploration, violation): (&Exploration, &Violation),
@@ -255,17 +255,13 @@ fn find(
         None => deriver.candidates(),
     });
     while let Some(candidate) = candidates.pop_front() {
-        let is_isolation = matches!(candidate.change, Change::Isolation { .. });
-        let is_index = |fix: &Fix| matches!(fix.change, Change::UniqueIndex { .. });
-        let is_dummy_write = |change: &Change| matches!(change, Change::DummyWrite { .. });
-        let seeks_alternative = fixes.found.iter().any(|fix| is_dummy_write(&fix.change));
+        let is_level = |change: &Change| matches!(change, Change::Isolation { .. });
+        let is_isolation = is_level(&candidate.change);
+        let is_dummy_write = matches!(candidate.change, Change::DummyWrite { .. });
         // An earlier candidate already works, although it needs a retry in one place. A dummy write
         // needs one too, and a higher isolation level needs retries everywhere, so neither is better.
-        let is_needless = if is_isolation {
-            !fixes.found.is_empty() && !seeks_alternative
-        } else {
-            is_dummy_write(&candidate.change) && !fixes.found.iter().all(is_index)
-        };
+        let is_needless = (is_isolation && !fixes.found.is_empty())
+            || (is_dummy_write && !fixes.found.iter().all(|fix| is_level(&fix.change)));
         if is_needless || (candidate.adds_transaction() && !trials.can_add_transaction()) {
             continue;
         }
@@ -290,12 +286,13 @@ fn find(
             }
             (Err(_), _) => continue,
         };
-        if seeks_alternative {
-            fixes.alternative = Some(fix).filter(|fix| fix.remaining.is_none());
+        if is_dummy_write {
+            fixes.found.insert(0, fix);
             break;
         }
         // A new duplicate key error is the purpose of a unique index, so an index ends the search.
         // A new deadlock is a drawback of a lock, so the search continues for a better fix.
+        let is_index = |fix: &Fix| matches!(fix.change, Change::UniqueIndex { .. });
         let is_final = fix.new_errors.is_empty() || is_index(&fix) || migration.is_some();
         // The rows of a later test may violate the index, so a scan also looks for a fallback.
         let needs_reserve = is_index(&fix) && !deriver.is_whole_program;
@@ -305,7 +302,7 @@ fn find(
         if fixes.found.iter().all(is_index) {
             fixes.found.push(fix);
         }
-        if is_final && !needs_reserve {
+        if is_final && !needs_reserve && !is_isolation {
             break;
         }
     }
@@ -351,10 +348,107 @@ fn common_orms(case: &Case) -> Option<&'static [Orm]> {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::Row;
     use rowlock_model::inspection::Trace;
+    use rowlock_oracle::SerialOutcomes;
+    use rowlock_real::proxy::Errors;
 
     use super::*;
+    use crate::backend::{Simulator, Trial};
     use crate::episodes::series::tests::violated;
+    use crate::run::check::check;
+    use crate::run::{CheckOptions, RealServer, Scenario, Source};
+
+    /// Trials that share a budget of searches.
+    struct Budgeted<'a>(Box<dyn Trials + 'a>, u32);
+
+    impl Trials for Budgeted<'_> {
+        fn case(&self) -> &Case {
+            self.0.case()
+        }
+
+        fn can_add_transaction(&self) -> bool {
+            self.0.can_add_transaction()
+        }
+
+        fn is_exhausted(&self) -> bool {
+            self.1 == 0
+        }
+
+        fn query(&mut self, sql: &str) -> Option<Vec<Row>> {
+            self.0.query(sql)
+        }
+
+        fn serial_runs(&mut self, trial: &Trial<'_>) -> Option<(SerialOutcomes, Errors)> {
+            self.0.serial_runs(trial)
+        }
+
+        fn search(&mut self, trial: &Trial<'_>) -> Option<(Exploration, Errors)> {
+            self.1 = self.1.checked_sub(1)?;
+            self.0.search(trial)
+        }
+    }
+
+    /// Returns the changes that are found for a write skew within a budget of `searches`.
+    fn changes_for_skew(recorded_input: Option<&str>, searches: u32) -> Vec<Change> {
+        let text = "title = 't'
+            databases = ['postgres']
+            isolation = ['repeatable read']
+            setup = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (0, 1), (1, 1)'
+            never = [{ name = 'skew', sql = 'SELECT 1 FROM t HAVING sum(n) = 0' }]
+            [[process]]
+            name = 'w'
+            count = 2
+            step = [
+                { sql = 'BEGIN' },
+                { name = 'check', sql = 'SELECT sum(n) AS n FROM t' },
+                { when = 'check.n == 2', sql = 'UPDATE t SET n = 0 WHERE id = :process.index % 2' },
+                { sql = 'COMMIT' },
+            ]";
+        let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
+        let case = &scenario.cases[0];
+        let options = CheckOptions {
+            fixes: TryFixes::Never,
+            real_server: RealServer::Never,
+            ..CheckOptions::default()
+        };
+        let report = check(&scenario, case, &options);
+        let finding = (report.exploration().unwrap(), report.violation().unwrap());
+        let selected = SelectedCase::new(&scenario, case);
+        let checker = Checker::new(&options, &(), 1);
+        let mut backend = Simulator::new(checker.context(&selected), &[]);
+        let limits = TrialLimits {
+            each: options.explore.limits.clone(),
+            deadline: None,
+        };
+        let mut trials = Budgeted(backend.trials(finding.0, &limits), searches);
+        let surroundings = Surroundings {
+            others: &[],
+            recorded_input,
+        };
+        let fixes = find(case, finding, surroundings, &mut trials);
+        Vec::from_iter(fixes.found.into_iter().map(|fix| fix.change))
+    }
+
+    #[test]
+    fn only_a_whole_program_gets_a_dummy_write() {
+        let whole = changes_for_skew(None, u32::MAX);
+        assert!(
+            matches!(
+                whole[..],
+                [Change::DummyWrite { .. }, Change::Isolation { .. }]
+            ),
+            "{whole:?}"
+        );
+        assert_eq!(changes_for_skew(Some("/leave"), u32::MAX), []);
+    }
+
+    #[test]
+    fn the_smallest_budget_that_verifies_a_change_goes_to_the_isolation_level() {
+        let mut results = (1..10).map(|searches| changes_for_skew(None, searches));
+        let first = results.find(|changes| !changes.is_empty()).unwrap();
+        assert!(matches!(first[..], [Change::Isolation { .. }]), "{first:?}");
+    }
 
     #[test]
     fn nothing_is_tried_for_a_lost_job_a_leak_or_an_expired_lease() {

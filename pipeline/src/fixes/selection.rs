@@ -1,7 +1,8 @@
 //! Derives the condition of an `UPDATE` that writes every row which another statement reads.
 //!
 //! The `UPDATE` takes some [parts](Search::parts) of that statement's condition. Leaving out a part can
-//! only add rows, so a part is left out whenever it is not certain to be safe.
+//! only add rows, so a part is left out if another transaction could make a row pass it. If another table
+//! may decide which rows the statement reads, there is no such `UPDATE`.
 
 use std::mem::discriminant;
 use std::ops::Range;
@@ -45,6 +46,14 @@ pub(super) struct Assignment {
     column: String,
     /// The new value, if it is a [constant].
     value: Option<Value>,
+}
+
+/// The rows to write, as a subset of a search's condition.
+pub(super) struct Selection {
+    /// The indexes of the [parts](Search::parts) that select the rows.
+    pub(super) parts: Vec<usize>,
+    /// Whether the statement has further conditions, so that it may read only some of these rows.
+    pub(super) is_partial: bool,
 }
 
 /// Returns the columns of `table` that `statement` sets in existing rows. Returns `None` if it may
@@ -96,47 +105,55 @@ fn constant(statement: &Statement<'_>, positions: Range<usize>, args: &[Value]) 
 }
 
 impl Search<'_> {
-    /// Returns the indexes of the parts of the condition that select every row of `table` which the
-    /// search reads, and every row which one of `assignments` could make it read. `args` are the
-    /// arguments of the statement.
+    /// Selects every row of `table` which the search reads, and every row which one of `assignments`
+    /// could make it read. `args` are the arguments of the statement.
     ///
-    /// Returns `None` if that would be the whole table, although the statement reads only some of it.
-    pub(super) fn covering_parts(
+    /// Returns `None` if the rows may depend on another table, or if the selection would be the whole
+    /// table although the statement reads only some of it.
+    pub(super) fn selection(
         &self,
         table: &Table,
         args: &[Value],
         assignments: &[Assignment],
-    ) -> Option<Vec<usize>> {
-        let statement = self.statement;
-        let end = statement.tokens().len();
-        // The condition does not filter the nullable side of an outer join, nor a second use of the table.
-        let reads_other_rows = |at: usize| {
-            let next = statement.table_at(at + 1);
-            let is_listed =
-                statement.is_symbol(at, ',') && next.is_some_and(|name| name.matches(&table.name));
-            is_listed
-                || (statement.is(at, &["left", "right", "full"])
-                    && statement.is(at + 1, &["outer", "join"]))
-        };
-        if (0..end).any(reads_other_rows) {
+    ) -> Option<Selection> {
+        if self.has_join(table) {
             return None;
         }
-        let parts = self.parts();
-        let is_safe = |part: &Range<usize>| {
-            let Some(columns) = self.tested_columns(part.clone(), table) else {
-                return false;
-            };
+        let all = self.parts();
+        let mut parts = Vec::new();
+        for (index, part) in all.iter().enumerate() {
+            let columns = self.tested_columns(part.clone(), table)?;
             let term = self.term(part.clone());
             let mut assigned = assignments.iter().filter(|a| columns.contains(&a.column));
-            !columns.is_empty()
-                && assigned.all(|assignment| {
-                    let tested = term.as_ref().zip(assignment.value.as_ref());
-                    tested.is_some_and(|(term, value)| self.rejects(term, value, args))
-                })
+            let admits_no_row = assigned.all(|assignment| {
+                let tested = term.as_ref().zip(assignment.value.as_ref());
+                tested.is_some_and(|(term, value)| self.rejects(term, value, args))
+            });
+            if admits_no_row && !columns.is_empty() {
+                parts.push(index);
+            }
+        }
+        // An outer query can filter the rows of a subquery further.
+        let statement = self.statement;
+        let mut rest = statement.clause_end(self.table, &[])..statement.tokens().len();
+        let is_partial = parts.len() < all.len() || rest.any(|at| statement.is(at, &["where"]));
+        (!is_partial || !parts.is_empty()).then_some(Selection { parts, is_partial })
+    }
+
+    /// Returns whether the statement has a `JOIN`, or lists `table` together with another source of rows.
+    fn has_join(&self, table: &Table) -> bool {
+        let statement = self.statement;
+        let next = alias_at(statement, self.table) + 1;
+        let joins = |at: usize| {
+            let listed = statement.table_at(at + 1);
+            statement.is(at, &["join"])
+                || (statement.is_symbol(at, ',') && listed.is_some_and(|t| t.matches(&table.name)))
         };
-        let safe = Vec::from_iter((0..parts.len()).filter(|at| is_safe(&parts[*at])));
-        let reads_all = parts.is_empty() && !(0..end).any(|at| statement.is(at, &["join"]));
-        (reads_all || !safe.is_empty()).then_some(safe)
+        let after_set = statement.clause_end(next, &["from", "where"]);
+        statement.is_symbol(next, ',')
+            || statement.is(next, &["using"])
+            || (statement.is(next, &["set"]) && statement.is(after_set, &["from"]))
+            || (0..statement.tokens().len()).any(joins)
     }
 
     /// Returns the folded names of the columns of `table` that a part of the condition tests. Returns
@@ -240,13 +257,14 @@ mod tests {
         let query = query.unwrap();
         let search = Search::of(&query, "t")?;
         let assignments = assignments(&write.unwrap(), &args, "t")?;
-        let parts = search.covering_parts(&table, &args, &assignments)?;
+        let Selection { parts, is_partial } = search.selection(&table, &args, &assignments)?;
         let conditions = search.conditions(&parts, &args)?.join(" AND ");
-        Some(format!("{}: {conditions}", search.target()))
+        let remark = if is_partial { " (partial)" } else { "" };
+        Some(format!("{}: {conditions}{remark}", search.target()))
     }
 
     #[test]
-    fn only_the_parts_that_test_the_table_alone_are_kept() {
+    fn rows_are_selected_only_if_they_depend_on_no_other_table() {
         for (query, expected) in [
             ("SELECT sum(a) FROM t", Some("t: ")),
             (
@@ -254,18 +272,24 @@ mod tests {
                 Some("s.t AS x: x.a = 1-(-7) AND (b > now() OR c IS NULL)"),
             ),
             (
-                "SELECT 1 FROM t WHERE a = ANY ($3::int[]) AND b < random()",
+                "SELECT 1 FROM t WHERE a = ANY ($3::int[])",
                 Some("t: a = ANY ('t'::int[])"),
             ),
             (
-                "SELECT 1 FROM u JOIN t ON true WHERE u.a = 1 AND d = 2 AND t.b = 3",
-                Some("t: t.b = 3"),
+                "SELECT count(*) FROM (SELECT a FROM t WHERE b) x WHERE a = 1",
+                Some("t: b (partial)"),
             ),
             (
                 "UPDATE t SET a = 1 WHERE c = 1 AND (SELECT count(*) FROM t WHERE b) > 1",
                 Some("t: b"),
             ),
-            ("SELECT 1 FROM t WHERE a IN (SELECT a FROM u)", None),
+            ("SELECT 1 FROM t WHERE b AND a IN (SELECT a FROM u)", None),
+            ("SELECT 1 FROM t WHERE b AND may_read_a_table(a)", None),
+            ("SELECT 1 FROM u JOIN t ON t.a = u.a WHERE t.b", None),
+            ("SELECT 1 FROM t, u WHERE t.b", None),
+            ("DELETE FROM t USING u WHERE t.b", None),
+            ("UPDATE t SET a = 1 FROM u WHERE t.b", None),
+            ("SELECT (SELECT 1 FROM t WHERE b AND a = u.a) FROM u", None),
             ("SELECT 1 FROM t JOIN u ON u.a = t.a AND u.b = 1", None),
             ("SELECT 1 FROM u LEFT JOIN t ON true WHERE a IS NULL", None),
             ("SELECT 1 FROM t x, t y WHERE x.a = 1", None),
@@ -298,7 +322,7 @@ mod tests {
             let expected = if is_kept {
                 format!("t: a = 1 AND {part}")
             } else {
-                "t: a = 1".to_owned()
+                "t: a = 1 (partial)".to_owned()
             };
             assert_eq!(rows(&query, &write), Some(expected), "{assignment}");
         }

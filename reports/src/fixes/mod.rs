@@ -29,12 +29,9 @@ use crate::terminal::{Case, RenderOptions};
 pub struct Fixes {
     /// The change that a new search has verified, if any. It can have two elements during a scan:
     /// if the first is a unique index, the second is kept as a fallback until all tests have run,
-    /// because the rows of a later test may violate the index.
+    /// because the rows of a later test may violate the index. A [dummy write](Change::DummyWrite) is
+    /// followed by a higher isolation level, if that has been verified too.
     pub found: Vec<Fix>,
-    /// A higher isolation level that a search has verified too, if the change in `found` is a
-    /// [dummy write](Change::DummyWrite).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub alternative: Option<Fix>,
     /// Advice that has not been verified by a search. It is shown only if `found` is empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<Unchecked>,
@@ -212,6 +209,8 @@ pub enum WrittenRows {
     Parent,
     /// The rows that the check reads, one of which the other transaction updates or deletes.
     Checked,
+    /// The rows that match a part of the check's condition, which include the checked rows.
+    Wider,
     /// A row that the transactions read whichever values they work on, such as a row of settings.
     Fixed,
 }
@@ -523,8 +522,10 @@ impl Fixes {
                     .and_then(|other| other.snapshot_level);
                 advice.details.extend(level.map(words::snapshot_warning));
             }
-            let alternative = self.alternative.as_ref();
-            advice.details.extend(alternative.map(Fix::as_alternative));
+            if matches!(fix.change, Change::DummyWrite { .. }) {
+                let level = self.found.get(1);
+                advice.details.extend(level.map(Fix::as_alternative));
+            }
             return Some(advice);
         }
         let obstacle = self.obstacle().map(|text| format!(": {text}"));

@@ -43,6 +43,10 @@ fn dummy_write_hint(rows: WrittenRows) -> String {
             "Give it the same values as the check. It protects the rows that already match, and does \
              not keep others from being added."
         }
+        WrittenRows::Wider => {
+            "It writes every row that matches its own condition, including rows that the check leaves \
+             out. Give it the same values as the check. It does not keep other rows from being added."
+        }
         WrittenRows::Fixed => {
             "The row must exist, and every transaction that changes the checked rows must write this \
              same row, whichever values it works on."
@@ -104,6 +108,9 @@ impl Change {
             Change::ParentLock { table, .. } => format!("lock the row of `{table}`"),
             Change::DummyWrite { table, rows } => match rows {
                 WrittenRows::Checked => format!("write the checked rows of `{table}`"),
+                WrittenRows::Wider => {
+                    format!("write the rows of `{table}` that match part of the check's condition")
+                }
                 WrittenRows::Parent | WrittenRows::Fixed => format!("write the row of `{table}`"),
             },
             Change::Order { .. } => "lock the rows in one order".to_owned(),
@@ -193,9 +200,16 @@ impl Fix {
         text
     }
 
-    /// Describes the fix in one sentence, as the [alternative](Fixes::alternative) to another.
+    /// Describes the fix briefly, as the alternative to another.
     pub(super) fn as_alternative(&self) -> String {
-        format!("Also checked, as an alternative: {}.", self.instruction())
+        let (instruction, rest) = (self.instruction(), self.remaining_race());
+        format!("Also checked, as an alternative: {instruction}.{rest}")
+    }
+
+    /// Returns the sentence about the race that the fix leaves, after a space, or else nothing.
+    fn remaining_race(&self) -> String {
+        let sentence = |race: &String| format!(" Another race remains: {}.", mask(race));
+        self.remaining.as_ref().map(sentence).unwrap_or_default()
     }
 
     fn evidence(&self) -> String {
@@ -226,10 +240,7 @@ impl Fix {
             text += " The added transaction ran at READ COMMITTED. Do not start it at a higher level, \
                      where waiting for the lock does not refresh its snapshot.";
         }
-        if let Some(remaining) = &self.remaining {
-            text += &format!(" Another race remains: {}.", mask(remaining));
-        }
-        text
+        text + &self.remaining_race()
     }
 
     /// Describes the fix. The description says how to write it in the ORM that the call stacks of

@@ -20,8 +20,8 @@ use super::{Deriver, Span};
 use crate::fixes::edit::{Action, Candidate, Edit};
 use crate::fixes::history::Sent;
 use crate::fixes::lookup::Search;
-use crate::fixes::selection::{Assignment, assignments};
-use crate::fixes::statement::{is_placeholder, is_row_query, quote};
+use crate::fixes::selection::assignments;
+use crate::fixes::statement::{is_row_query, quote};
 
 fn change(table: &Table, rows: WrittenRows) -> Change {
     let table = table.name.to_string();
@@ -30,12 +30,16 @@ fn change(table: &Table, rows: WrittenRows) -> Change {
 
 impl<'a> Deriver<'a> {
     /// Returns the dummy writes to try, the most suitable one first. `rivals` are the reads and writes
-    /// of the other process.
+    /// of the other process. There are none unless the case is the [whole program](Self::is_whole_program),
+    /// because a dummy write makes any other writer of its rows fail too.
     pub(super) fn dummy_writes(
         &self,
         spans: &[Span<'a>],
         rivals: &[Span<'a>],
     ) -> Vec<Option<Candidate>> {
+        if !self.is_whole_program {
+            return Vec::new();
+        }
         let [spans, rivals] = [spans, rivals]
             .map(|spans| Vec::from_iter(spans.iter().copied().filter(|span| self.may_skew(*span))));
         let mut all = vec![self.apply(Self::write_parent, &spans, &rivals)];
@@ -72,19 +76,13 @@ impl<'a> Deriver<'a> {
         Some(quote(self.keys.plain_column(table)?, &like.statement))
     }
 
-    /// Returns the edit that writes the rows of `table` before `query` reads them, including those that
-    /// `assignments` could make it read.
-    fn write_rows(
-        &self,
-        query: &Sent<'a>,
-        table: &Table,
-        assignments: &[Assignment],
-    ) -> Option<Edit> {
-        let search = Search::of(&query.statement, &table.name)?;
+    /// Returns the edit that writes rows of `table` before `query`. They are selected by the `parts` of
+    /// its condition.
+    fn write_rows(&self, query: &Sent<'a>, table: &Table, parts: Vec<usize>) -> Option<Edit> {
         let action = Action::WriteRows {
             table: Arc::clone(&table.name),
             column: self.written_column(table, query)?,
-            parts: search.covering_parts(table, query.args, assignments)?,
+            parts,
         };
         Some(self.edit(query, action))
     }
@@ -137,11 +135,15 @@ impl<'a> Deriver<'a> {
             ChangeKind::Update => !assigned.is_empty(),
             ChangeKind::Delete => true,
         };
-        let edit = self.write_rows(check, table, &assigned);
-        Some((
-            change(table, WrittenRows::Checked),
-            edit.filter(|_| is_covered)?,
-        ))
+        let search = Search::of(&check.statement, &table.name).filter(|_| is_covered)?;
+        let selection = search.selection(table, check.args, &assigned)?;
+        let rows = if selection.is_partial {
+            WrittenRows::Wider
+        } else {
+            WrittenRows::Checked
+        };
+        let edit = self.write_rows(check, table, selection.parts)?;
+        Some((change(table, rows), edit))
     }
 
     /// Writes a [fixed row](Self::reads_fixed_row) that the transaction reads before its write.
@@ -154,39 +156,25 @@ impl<'a> Deriver<'a> {
             if table.name == span.table.name || !self.reads_fixed_row(query, table) {
                 return None;
             }
-            let edit = self.write_rows(query, table, &[])?;
+            let edit = self.write_rows(query, table, Vec::new())?;
             Some((change(table, WrittenRows::Fixed), edit))
         })
     }
 
     /// Returns whether `query` has read a row of `table` that is the same for all transactions, such as
-    /// a row of settings. The query must either have no condition, or look up a key that the source code
-    /// spells out. Such a key may still stand for any row, as in a test with two users, so the row must
-    /// also be the only one of its table, or be locked by the query.
+    /// a row of settings. It must be the table's only row, and the query must have no condition. Even a
+    /// constant key may stand for any row, as in a test with one user.
     fn reads_fixed_row(&self, query: &Sent<'a>, table: &Table) -> bool {
         let statement = &query.statement;
-        let Some(search) = Search::of(statement, &table.name) else {
-            return false;
-        };
-        let parts = search.parts();
-        // Some drivers put their parameters into the SQL, so a constant there proves nothing.
-        let source = self.history.source(query);
-        let is_constant = parts.iter().all(|part| {
-            !part.clone().any(|at| is_placeholder(statement, at))
-                && source.contains(statement.text(part.clone()))
-        });
-        let is_only_row = table.rows.len() == 1;
-        let is_identified = if parts.is_empty() {
-            is_only_row && query.has_rows()
-        } else {
-            self.has_found_by_key(query, table)
-                && (is_only_row || statement.locking_clause().is_some())
-        };
+        let search = Search::of(statement, &table.name);
+        let selection = search.and_then(|search| search.selection(table, query.args, &[]));
+        let reads_all = selection.is_some_and(|selection| selection.parts.is_empty());
+        let is_only_row = table.rows.len() == 1 && query.has_rows();
         let mut statements = self.history.all().flat_map(Sent::parts);
         let keeps_rows = statements.all(|other| {
             let mut writes = other.writes().into_iter();
             writes.all(|write| write.verb == Verb::Update || !write.table.matches(&table.name))
         });
-        is_row_query(statement) && is_constant && is_identified && keeps_rows
+        is_row_query(statement) && reads_all && is_only_row && keeps_rows
     }
 }

@@ -88,7 +88,8 @@ pub(super) struct Deriver<'a> {
 
 impl<'a> Deriver<'a> {
     /// Returns the candidate fixes for the violation, the most suitable one first. Each later one
-    /// is a fallback in case the earlier ones do not work.
+    /// is a fallback in case the earlier ones do not work. The dummy writes are an exception. They come
+    /// last so that they cannot use up the budget of the trials before a level has been tried.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         // Ignore the blames that only say where a process was interrupted. They name no stale read,
         // so no lock can be derived from them.
@@ -107,6 +108,7 @@ impl<'a> Deriver<'a> {
             |rule: Rule<'a>| [&rivals[..], &[]].map(|rivals| self.apply(rule, &spans, rivals));
         let index = spans.first().and_then(|span| self.index(*span));
         let mut all = Vec::new();
+        let mut dummy_writes = Vec::new();
         if self.case.database == Dialect::Sqlite {
             all.push(index);
             all.extend(lock(Self::begin_immediate));
@@ -123,9 +125,10 @@ impl<'a> Deriver<'a> {
             all.extend(lock(Self::lock_parent));
             all.extend(lock(Self::lock_first_query));
             all.extend(lock(Self::lock_range));
-            all.extend(self.dummy_writes(&spans, &rivals));
+            dummy_writes = self.dummy_writes(&spans, &rivals);
         }
         let mut all = Vec::from_iter(all.into_iter().flatten().chain(levels));
+        all.extend(dummy_writes.into_iter().flatten());
         all.dedup();
         all
     }
@@ -635,11 +638,18 @@ impl<'a> Deriver<'a> {
         let values = results
             .flat_map(|result| result.rows.iter())
             .flat_map(|row| row.iter());
+        let lines = self
+            .history
+            .stack(check)
+            .iter()
+            .flat_map(|frame| &frame.excerpt);
+        let lines = lines.map(|(_, line)| format!("{line}\n"));
+        let script = check.site.step.as_ref().map(|_| check.site.sql.to_string());
         let evidence = Evidence {
             references: columns.filter_map(reference).collect(),
             results: values.map(ToString::to_string).collect(),
             input: self.input,
-            source: self.history.source(check),
+            source: lines.chain(script).collect(),
         };
         unique_index(&check.statement, check.args, table, &evidence).map(Candidate::of)
     }

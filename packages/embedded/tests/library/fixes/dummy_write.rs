@@ -140,9 +140,41 @@ fn rows_that_an_update_can_make_match_are_written_too() {
         ..LEAVE
     };
     let expected = "UPDATE doctor SET ward = ward WHERE ward = 5";
-    assert_eq!(join.write().as_deref(), Some(expected));
+    let text = words(&join.fixes());
+    let start =
+        "remedy: write the rows of `doctor` that match part of the check's condition before";
+    assert!(text.starts_with(start), "{text}");
+    assert!(text.contains(&format!("[{expected}]")), "{text}");
+    assert!(
+        text.contains("including rows that the check leaves out"),
+        "{text}"
+    );
     let check = "SELECT count(*) AS n FROM doctor WHERE on_call";
     assert_eq!(Skew { check, ..join }.write(), None);
+}
+
+#[test]
+fn rows_that_another_table_selects_are_not_written() {
+    for check in [
+        "SELECT count(*) AS n FROM doctor d JOIN shift s ON s.id + 4 = d.ward WHERE s.room = 2 AND d.on_call",
+        "SELECT count(*) AS n FROM doctor WHERE on_call AND ward IN (SELECT id + 4 FROM shift)",
+    ] {
+        assert_eq!(Skew { check, ..LEAVE }.write(), None, "{check}");
+    }
+}
+
+#[test]
+fn the_isolation_level_follows_the_dummy_write() {
+    let mut fixes = LEAVE.fixes();
+    let [write, level] = &mut fixes.found[..] else {
+        panic!("{fixes:?}");
+    };
+    assert!(matches!(write.change, Change::DummyWrite { .. }));
+    assert!(matches!(level.change, Change::Isolation { .. }));
+    level.remaining = Some("a lost update".to_owned());
+    let text = words(&fixes);
+    let end = "(serialization failure). Another race remains: a lost update.]";
+    assert!(text.ends_with(end), "{text}");
 }
 
 #[test]
@@ -164,15 +196,9 @@ fn a_row_that_the_check_does_not_determine_is_written_only_if_it_is_fixed() {
             "SELECT room FROM settings",
             Some("UPDATE settings SET room = room"),
         ),
-        (
-            "SELECT room FROM settings WHERE id = 1",
-            Some("UPDATE settings SET room = room WHERE id = 1"),
-        ),
-        (
-            "SELECT room FROM shift WHERE id = 2 FOR UPDATE",
-            Some("UPDATE shift SET room = room WHERE id = 2"),
-        ),
         // Each of these rows is shared only because of the data of this case.
+        ("SELECT room FROM settings WHERE id = 1", None),
+        ("SELECT room FROM shift WHERE id = 2 FOR UPDATE", None),
         ("SELECT room FROM shift WHERE id = 2", None),
         ("SELECT room FROM settings WHERE room = 2", None),
         (
