@@ -280,6 +280,11 @@ impl Connection {
         self.is_orphan
     }
 
+    /// Returns whether the client has already got a connection error for the held request.
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late
+    }
+
     /// Returns whether the connection has ended, and a new one may take its index.
     pub(crate) fn is_vacant(&self) -> bool {
         self.is_vacant

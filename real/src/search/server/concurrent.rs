@@ -174,7 +174,7 @@ fn gained_release(
     };
     run.connections_of(process).find_map(|at| {
         let connection = &run.connections[at];
-        let held = connection.held.as_ref().filter(|_| !connection.is_late)?;
+        let held = connection.held.as_ref().filter(|_| !connection.is_late())?;
         let position = run.position_of(at).filter(|it| is_in_the_way(*it))?;
         likeness::is_added(saved, &run.events, ProcessId(process as u8), &held.step())
             .then_some((process, Move::Release(position)))
