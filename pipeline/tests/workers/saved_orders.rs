@@ -74,7 +74,10 @@ impl Order {
     /// Runs a check, whose violation this `stage` must find.
     fn of(check: Check, stage: &str) -> Order {
         let directory = tempfile::tempdir().unwrap();
-        check.saving_order(directory.path()).run();
+        check
+            .saving_order(directory.path())
+            .run()
+            .assert_says("violated: ");
         let mut files = fs::read_dir(directory.path()).unwrap();
         let text = fs::read_to_string(files.next().unwrap().unwrap().path()).unwrap();
         assert!(text.contains(&format!("with stage: {stage}\n")), "{text}");
