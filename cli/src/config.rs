@@ -34,6 +34,10 @@ pub(crate) struct Check {
     pub(crate) report: args::Report<args::CheckFormat>,
     /// The files for the `--html` in `ROWLOCK_OPTIONS`.
     pub(crate) added_html: Option<HtmlFiles>,
+    /// Whether the test asserts a pass, so that every other exit code fails it.
+    pub(crate) expects_pass: bool,
+    /// Whether `ROWLOCK_OPTIONS` has changed an option that the search depends on.
+    pub(crate) has_altered_search: bool,
     /// The shell command that renews the regression file of the test, if this check can tell whether
     /// that file still applies.
     pub(crate) renewing_command: Option<String>,
@@ -116,6 +120,10 @@ impl Check {
         let arguments = std::env::args_os().skip(1);
         check.options.arguments =
             Vec::from_iter(arguments.map(|a| a.to_string_lossy().into_owned()));
+        if test.as_ref().is_some_and(TestCheck::has_adopted) {
+            // The file may belong to another check, which still needs it.
+            check.renewing_command = None;
+        }
         check.options.test = test;
         check.options.read_replay_variable(&project)?;
         Ok(check)
@@ -206,6 +214,8 @@ impl Check {
             draw: args.test_name.is_some(),
             report: args.report,
             added_html: None,
+            expects_pass: args.expects.is_some(),
+            has_altered_search: args.has_altered_search,
             renewing_command: args.test_command.filter(|_| !args.has_altered_search),
             baseline,
         })

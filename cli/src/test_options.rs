@@ -18,12 +18,17 @@ use crate::args::{CheckOptions, Global};
 use crate::command::Args;
 
 /// The visible options that the variable must not have, with the reasons.
-const REFUSED: [(&str, &str); 4] = [
+const REFUSED: [(&str, &str); 7] = [
     ("format", "the test reads the output of the command"),
     ("color", "the test reads the output of the command"),
     ("guarantee", "it would replace what the test checks"),
     ("update-baseline", "every finding would then pass"),
+    ("baseline", DECIDES_FAILURE),
+    ("fail-on", DECIDES_FAILURE),
+    ("plans", DECIDES_FAILURE),
 ];
+
+const DECIDES_FAILURE: &str = "only the test decides what counts as a failure";
 
 /// What the variable contains.
 #[derive(Debug)]
@@ -121,8 +126,10 @@ impl Added {
             options.report.html.clone_from(&own.report.html);
             options.added_html = self.html;
             options.has_added_options = true;
-            // Only the options that a search depends on are serialized.
+            // Only `--fixes` and the options that a search depends on are serialized.
+            let fixes = std::mem::replace(&mut options.fixes, own.fixes);
             options.has_altered_search = json!(options) != json!(own);
+            options.fixes = fixes;
         }
         Ok(args)
     }
@@ -171,6 +178,7 @@ mod tests {
     fn only_some_options_alter_the_search() {
         for (variable, expected) in [
             ("-v --steps --confirm --html a.html --seed 2", false),
+            ("--fixes always", false),
             ("--seed 3", true),
             ("--on postgres", true),
         ] {
@@ -189,6 +197,9 @@ mod tests {
             ("--help", "unexpected argument '--help'"),
             ("--format=human", "--format is not allowed"),
             ("--update-baseline", "--update-baseline is not allowed"),
+            ("--baseline=all.txt", "--baseline is not allowed"),
+            ("--fail-on=violated", "--fail-on is not allowed"),
+            ("--plans=warn", "--plans is not allowed"),
             ("--guarantee=no-leak", "--guarantee is not allowed"),
             ("--test-name=other", "--test-name is not allowed"),
         ] {

@@ -1,4 +1,4 @@
-// What a check learns from the test runner, and how it reaches the end of that runner's output.
+// What a check learns from the test runner, and how it shows a text in that runner's output.
 "use strict";
 
 const { createHook, executionAsyncResource } = require("node:async_hooks");
@@ -32,14 +32,25 @@ function nodeTest() {
   return test?.parent ? test : creators.get(resource);
 }
 
-// Without this hook, a test would be known only until it has awaited something.
+/** Without this hook, a test would be known only until it has awaited something. */
+const hook = createHook({
+  init(_id, _type, _trigger, resource) {
+    const test = nodeTest();
+    if (test) creators.set(resource, test);
+  },
+});
+
+/** Enables the hook if `node:test` is loaded. It slows down every promise, so other programs do without it. */
+function followNodeTests() {
+  /** @type {string[] | undefined} */
+  const loaded = Reflect.get(process, "moduleLoadList");
+  if (loaded?.includes("NativeModule test") ?? process.env.NODE_TEST_CONTEXT) hook.enable();
+}
+
 if (!isJestOrVitest) {
-  createHook({
-    init(_id, _type, _trigger, resource) {
-      const test = nodeTest();
-      if (test) creators.set(resource, test);
-    },
-  }).enable();
+  followNodeTests();
+  // A file can require `node:test` after this package.
+  process.nextTick(followNodeTests);
 }
 
 /** @returns {NodeTest[]} The running test of `node:test`, preceded by the suites and tests around it. */
@@ -128,8 +139,8 @@ function show(text) {
   process.stderr.write(`rowlock: ${text}\n`);
 }
 
-/** @type {string[]} */
-const reminders = [];
+/** @type {Set<string>} */
+const reminders = new Set();
 
 /**
  * Shows `text` after the results of the current file of tests. Jest and Vitest do not tell a test
@@ -137,8 +148,9 @@ const reminders = [];
  * @param {string} text
  */
 function showAfterResults(text) {
-  if (isJestOrVitest) show(text);
-  else if (reminders.push(text) === 1) process.once("exit", () => reminders.forEach(show));
+  if (isJestOrVitest) return show(text);
+  if (reminders.size === 0) process.once("exit", () => reminders.forEach(show));
+  reminders.add(text);
 }
 
 module.exports = { checkName, placeOfNextCheck, shellWord, show, showAfterResults, testCommand };

@@ -70,12 +70,24 @@ fn the_variable_overrides_the_test_and_is_named_in_errors() {
         ("--max-states 1", "expected holds, found incomplete"),
         ("--confrim", "ROWLOCK_OPTIONS: unexpected argument"),
         ("--html 'a.html", "ROWLOCK_OPTIONS: a quote is not closed"),
+        ("--fail-on violated", "--fail-on is not allowed"),
         ("--max-time 5", "also has the options in ROWLOCK_OPTIONS"),
         ("postgres://me:hunter2@db/x", "ROWLOCK_OPTIONS: unexpected"),
     ] {
         let (passes, text) = run(directory.path(), &[("ROWLOCK_OPTIONS", options)]);
         assert!(!passes && text.contains(expected), "{text}");
         assert!(!text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
+fn an_altered_search_is_reported_after_the_summary_of_a_pass() {
+    let directory = tempfile::tempdir().unwrap();
+    for (options, is_altered) in [("--isolation serializable", true), ("-v", false)] {
+        let (passes, text) = run(directory.path(), &[("ROWLOCK_OPTIONS", options)]);
+        let (_, end) = text.split_once("\ntest result: ").unwrap();
+        let has_warning = end.contains("ROWLOCK_OPTIONS has changed the search");
+        assert!(passes && has_warning == is_altered, "{text}");
     }
 }
 

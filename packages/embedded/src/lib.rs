@@ -105,7 +105,7 @@
 //!    = the HTML report shows all 4 steps
 //! ```
 //!
-//! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
+//! Two commands follow the counterexample. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
 //! alone, for example in a debugger. The other, `rowlock replay`, runs the same statements on a
 //! real server, if you have the `rowlock` command. With the feature `html`, the message also names an
 //! HTML report that shows the rows and locks at each step.

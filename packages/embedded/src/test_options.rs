@@ -64,10 +64,10 @@ impl HtmlFiles {
         Ok(HtmlFiles { own, shared })
     }
 
-    /// Returns `FILE` itself if it is to get a copy of the report. A check that `has_passed` does not
-    /// replace what is there, which can be the report of a failure.
-    pub fn shared(&self, has_passed: bool) -> Option<&Path> {
-        (!has_passed || !self.shared.exists()).then_some(self.shared.as_path())
+    /// Returns `FILE` itself if it is to get a copy of the report. Only a check that `fails_test`
+    /// replaces what is there, which can be the report of a failure.
+    pub fn shared(&self, fails_test: bool) -> Option<&Path> {
+        (fails_test || !self.shared.exists()).then_some(self.shared.as_path())
     }
 }
 
@@ -90,11 +90,11 @@ mod tests {
         let file = directory.path().join("a.b.html");
         let files = HtmlFiles::new(&file, "claims").unwrap();
         assert_eq!(files.own, directory.path().join("a.b-claims.html"));
-        assert_eq!(files.shared(true), Some(&*file));
+        assert_eq!(files.shared(false), Some(&*file));
         let taken = tempfile::NamedTempFile::with_suffix(".html").unwrap();
         let files = HtmlFiles::new(taken.path(), "claims").unwrap();
-        assert_eq!(files.shared(true), None);
-        assert_eq!(files.shared(false), Some(taken.path()));
+        assert_eq!(files.shared(false), None);
+        assert_eq!(files.shared(true), Some(taken.path()));
         for invalid in ["src", "a.html/", "src/lib.rs", ""] {
             assert!(
                 HtmlFiles::new(Path::new(invalid), "a").is_err(),

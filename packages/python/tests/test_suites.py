@@ -31,7 +31,26 @@ def test_fixture(rowlock):
 def test_plain():
     check(Explorer())
 """
+EXPECTED_VIOLATION = """
+def test_expected(rowlock):
+    rowlock.setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)").faults("none")
+    rowlock.process(increment).never("zero", "SELECT n FROM counter WHERE n > 0").assert_violated()
+"""
+INHERITING_SUITE = """
+import os
+import psycopg
+
+def insert(url):
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute("INSERT INTO seen VALUES (%s)", ["ROWLOCK_OPTIONS" in os.environ])
+
+def test_environment(rowlock):
+    rowlock.setup_command(["sh", "-c", 'test -z "$ROWLOCK_OPTIONS"'])
+    rowlock.setup("CREATE TABLE seen (is_set boolean)").faults("none").process(insert)
+    rowlock.never("inherited", "SELECT 1 FROM seen WHERE is_set").assert_holds()
+"""
 BUG = {"VALUE": "n + 1"}
+WARNINGS = "Warnings from Rowlock"
 
 
 @pytest.fixture
@@ -70,16 +89,33 @@ def test_a_search_with_other_options_leaves_the_regression_alone(run, tmp_path):
     saved = file.read_bytes()
     output = run("-k", "fixture", ROWLOCK_OPTIONS="--steps --seed 2", WORKERS="3", **long_run)
     assert "1 failed" in output and "SELECT 7 AS padding" in output and "shows all" not in output
-    assert file.read_bytes() == saved and "no longer apply" not in output
+    assert file.read_bytes() == saved and "no longer applies" not in output
+    assert "ROWLOCK_OPTIONS has changed the search" in output.partition(WARNINGS)[2]
+
+
+def test_programs_do_not_inherit_the_variable(run, tmp_path):
+    (tmp_path / "test_counter.py").write_text(INHERITING_SUITE)
+    output = run(ROWLOCK_OPTIONS="-v")
+    assert "1 passed" in output, output
+
+
+def test_an_expected_violation_does_not_replace_the_report_of_a_failure(run, tmp_path):
+    (tmp_path / "test_counter.py").write_text(SUITE + EXPECTED_VIOLATION)
+    output = run("-k", "plain or expected", ROWLOCK_OPTIONS="--html report.html", **BUG)
+    assert "1 failed, 1 passed" in output, output
+    [failure] = tmp_path.glob("report-*plain*.html")
+    assert (tmp_path / "report.html").read_bytes() == failure.read_bytes()
 
 
 def test_a_regression_follows_its_test_and_is_reported_once_it_no_longer_applies(run, tmp_path):
     assert "2 failed" in run(**BUG)
     (tmp_path / "test_counter.py").rename(tmp_path / "test_renamed.py")
-    assert "its order still fails" in run("-k", "fixture", **BUG)
+    assert "its order still fails" in run(**BUG)
+    files = list((tmp_path / "rowlock-regressions").iterdir())
+    assert len(files) == 2 and all("test_renamed" in file.name for file in files)
 
     output = run("-p", "xdist.plugin", "-n", "1", WORKERS="3")
-    summary = output.partition("Regression files of Rowlock that no longer apply")[2]
+    summary = output.partition(WARNINGS)[2]
     assert "2 passed" in summary, output
     assert "pytest test_renamed.py::test_plain\n" in summary
     for command in re.findall("to delete it: (.*)", summary):

@@ -38,6 +38,9 @@ pub struct TestCheck {
     /// The name of the check, which can be a part of a file name.
     stem: String,
     regression_file: Option<PathBuf>,
+    /// The file that is tried while `regression_file` does not exist. It was saved from the same place
+    /// under another name, so it is from this check before a change, or from one that has since moved.
+    adopted_file: Option<PathBuf>,
     place: Option<super::TestPlace>,
     /// Whether a failure may write the regression file. Otherwise that file is only tried.
     pub may_save: bool,
@@ -58,20 +61,44 @@ impl TestCheck {
             regression_file: (expects_pass && directory != "off")
                 .then(|| project.join(directory).join(format!("{stem}.schedule"))),
             stem,
+            adopted_file: None,
             place: None,
             may_save: true,
         }
     }
 
-    /// Sets the place of the check. If no regression file has the name of the check, it takes over a
+    /// Sets the place of the check. If no regression file has the name of the check, it adopts a
     /// file that was saved from that place under another name.
     pub fn set_place(&mut self, place: super::TestPlace) {
-        if let Some(path) = self.regression_file.as_mut().filter(|path| !path.exists())
-            && let Some(found) = path.parent().and_then(|all| place.find_order(all))
-        {
-            *path = found;
-        }
+        let missing = self.regression_file.as_ref().filter(|path| !path.exists());
+        self.adopted_file = missing.and_then(|path| place.find_order(path.parent()?));
         self.place = Some(place);
+    }
+
+    /// Returns whether the check tries a regression file that has another name than its own.
+    pub fn has_adopted(&self) -> bool {
+        self.adopted_file.is_some()
+    }
+
+    /// Gives the adopted file the name and the headers of this check, which has failed in the order
+    /// `saved`. Returns the new path, or `None` if that is not the adopted order or it stays where it is.
+    fn take_over(&self, saved: &SavedOrder) -> Option<String> {
+        let (adopted, own) = (self.adopted_file.as_ref()?, self.regression_file.as_ref()?);
+        if !self.may_save || replay_path().is_some() {
+            return None;
+        }
+        let mut order = saved.file.clone();
+        order.title = self.stem.as_str().into();
+        let headers = self.conditions();
+        for (name, value) in &mut order.conditions {
+            if let Some(own) = saved_order::text_of(&headers, name) {
+                own.clone_into(value);
+            }
+        }
+        file::replace(own, order.to_string().as_bytes(), Access::Default).ok()?;
+        // A file that remains does no harm, since a check prefers the one with its own name.
+        let _ = std::fs::remove_file(adopted);
+        Some(own.display().to_string())
     }
 
     /// Returns the name of the check as a part of a file name.
@@ -152,6 +179,12 @@ impl CheckOptions {
     fn regression_file(&self) -> Option<&Path> {
         self.test.as_ref()?.regression_file.as_deref()
     }
+
+    /// Returns the regression file that the check tries first, if one exists.
+    fn existing_regression(&self) -> Option<&Path> {
+        let own = self.regression_file().filter(|path| path.exists());
+        own.or(self.test.as_ref()?.adopted_file.as_deref())
+    }
 }
 
 /// Returns whether a case fails because of its violation, which the baseline does not accept.
@@ -175,7 +208,7 @@ impl Checker<'_> {
                 "{REPLAY_VARIABLE} names the order of another check, so this one searches as usual"
             ));
         }
-        let path = self.config.regression_file();
+        let path = self.config.existing_regression();
         let Some(path) =
             path.filter(|path| path.exists() && self.config.explore.saved_order.is_none())
         else {
@@ -261,7 +294,14 @@ impl Checker<'_> {
         }
         let mut notes = Vec::new();
         let path = match &config.explore.saved_order {
-            Some(saved) => Ok(saved.path.clone()),
+            Some(saved) => {
+                let test = config
+                    .test
+                    .as_ref()
+                    .filter(|_| fails_with_violation(report));
+                let moved = test.and_then(|test| test.take_over(saved));
+                Ok(moved.unwrap_or_else(|| saved.path.clone()))
+            }
             None if needs_search
                 || conditions.is_empty()
                 || !selected.case.processes.iter().any(Process::is_program) =>

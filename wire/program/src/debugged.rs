@@ -41,6 +41,7 @@ impl Debugged {
         let idle_signal = IdleSignal::create()?;
         let mut command = Command::new("env");
         sockets.endpoint().configure(&mut command);
+        command.env_remove(crate::OPTIONS_VARIABLE);
         command.envs(variables.iter().cloned());
         command.envs(program.process_variable());
         command.env(idle_signal::PATH_VARIABLE, &idle_signal.path);

@@ -77,10 +77,11 @@ pub(crate) struct ForkRequest<'a> {
 
 impl ForkRequest<'_> {
     fn to_json(&self, config: &Config) -> io::Result<serde_json::Value> {
-        let mut request = serde_json::json!({ "function": self.function, "unset": [] });
+        let mut request = serde_json::json!({ "function": self.function });
+        let mut unset = vec![crate::OPTIONS_VARIABLE];
         let mut environment = BTreeMap::new();
         if let Some(addresses) = self.addresses {
-            request["unset"] = addresses.database.removed_variables().into();
+            unset.extend(addresses.database.removed_variables());
             environment.extend(addresses.database.environment());
             environment.extend(
                 addresses
@@ -94,6 +95,7 @@ impl ForkRequest<'_> {
         if self.addresses.is_some() {
             request["url"] = environment["DATABASE_URL"].clone().into();
         }
+        request["unset"] = unset.into();
         request["environment"] = serde_json::json!(environment);
         if !config.is_empty() {
             request["supervisor"] = serde_json::json!({

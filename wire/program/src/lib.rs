@@ -103,6 +103,10 @@ pub use watchdog::{kill_all, temporary_directory};
 /// The environment variable with the [name of a program's process](Program::for_process).
 const PROCESS_VARIABLE: &str = "ROWLOCK_PROCESS";
 
+/// The variable that adds options to a check. A program does not inherit it, so that it behaves the same
+/// while the user examines its failure, and never sees a URL among those options.
+const OPTIONS_VARIABLE: &str = "ROWLOCK_OPTIONS";
+
 /// Describes how to start a program. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Program {

@@ -165,6 +165,7 @@ impl Process {
         let (stderr, stderr_writer) = io::pipe()?;
         command
             .args(arguments)
+            .env_remove(crate::OPTIONS_VARIABLE)
             .envs(port.map(|port| ("PORT", port)))
             .envs(hashes.into_iter().chain([UNBUFFERED]).filter(is_unset))
             .envs(view.iter().flat_map(|view| view.variables.iter().cloned()))

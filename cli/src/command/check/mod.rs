@@ -84,7 +84,8 @@ pub(super) fn with_html(
         html.save_copy(&files.own)?;
         output.error_line(&format!("HTML report: {}", files.own.display()));
     }
-    if let Some(path) = files.shared(exit == Exit::Passed) {
+    // A test that does not assert a pass may well expect the violation.
+    if let Some(path) = files.shared(config.expects_pass && exit != Exit::Passed) {
         html.save_copy(path)?;
     }
     Ok(exit)

@@ -9,7 +9,7 @@ use super::{Options, TestName, schedule_directory};
 use crate::output::write_html_report;
 use crate::test_options::{HtmlFiles, VARIABLE};
 
-/// Writes the HTML report of a failure next to its schedule file, or where the options say, and
+/// Writes the HTML report of a violation next to its schedule file, or where the options say, and
 /// returns the line that names it.
 pub(super) fn html_report(
     file: &ScheduleFile,
@@ -17,6 +17,7 @@ pub(super) fn html_report(
     exploration: Option<&Exploration>,
     test: &TestName,
     options: &Options,
+    fails_test: bool,
 ) -> String {
     let schedule = match schedule_directory() {
         Ok(directory) => directory.join(test.file_name()),
@@ -55,7 +56,7 @@ pub(super) fn html_report(
     };
     let default = schedule.with_extension("html");
     let path = files.as_ref().map_or(&*default, |files| &files.own);
-    let shared = files.as_ref().and_then(|files| files.shared(false));
+    let shared = files.as_ref().and_then(|files| files.shared(fails_test));
     let report = Report {
         cases: vec![case],
         scan: None,

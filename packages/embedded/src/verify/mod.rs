@@ -108,7 +108,7 @@ impl Verify for Explorer {
                 exploration
             }
             Verdict::Violated(violation) | Verdict::Review(violation) => {
-                let report = metadata.report(violation, &exploration, &test, &options);
+                let report = metadata.report(violation, &exploration, &test, &options, true);
                 let advice = review_advice(violation);
                 let test = &test.0;
                 fail(&format!(
@@ -164,7 +164,7 @@ pub(crate) fn explore(explorer: Explorer) -> Exploration {
     let metadata = ScheduleMetadata::new(&explorer, &test);
     let exploration = run(explorer.locate_calls(rust_frame).record_traces());
     if let Some(violation) = exploration.verdict.violation() {
-        test.show(&metadata.report(violation, &exploration, &test, &options));
+        test.show(&metadata.report(violation, &exploration, &test, &options, false));
     }
     exploration
 }
@@ -272,6 +272,7 @@ impl ScheduleMetadata {
         exploration: &Exploration,
         test: &TestName,
         options: &Options,
+        fails_test: bool,
     ) -> String {
         let file = self.file(violation);
         redact::remember(|secrets| secrets.add_violation(violation, file.database));
@@ -280,7 +281,15 @@ impl ScheduleMetadata {
             report += &format!("note: {note}\n");
         }
         report += &self.confirmation(violation, options);
-        report + &html_report(&file, violation, Some(exploration), test, options)
+        report
+            + &html_report(
+                &file,
+                violation,
+                Some(exploration),
+                test,
+                options,
+                fails_test,
+            )
     }
 
     /// Runs the counterexample on a real server if the options ask for it, and returns the answer as
@@ -336,6 +345,7 @@ fn html_report(
     _: Option<&Exploration>,
     _: &TestName,
     _: &Options,
+    _: bool,
 ) -> String {
     String::new()
 }
@@ -428,6 +438,6 @@ fn replay(
     fail(&format!(
         "\n{text}{}{}",
         metadata.confirmation(&violation, options),
-        html_report(file, &violation, None, test, options)
+        html_report(file, &violation, None, test, options, true)
     ));
 }

@@ -247,7 +247,12 @@ fn a_variable_adds_options_to_an_assertion() {
     let full = run("only_when_called", &options);
     assert!(!full.contains("shows all 4 steps"), "{full}");
     assert!(full.contains("/run-only_when_called.html\n"), "{full}");
-    assert!(page.exists());
+    let failure = std::fs::read(&page).unwrap();
+
+    // This test expects its violations, and passes.
+    let expected = run("code_after_two_sleeps_runs_by_default", &options);
+    assert!(expected.contains("HTML report: "), "{expected}");
+    assert!(std::fs::read(&page).unwrap() == failure);
 
     let refused = run("fixed_version_holds", "--seed 2");
     assert!(refused.contains("ROWLOCK_OPTIONS: unexpected"), "{refused}");

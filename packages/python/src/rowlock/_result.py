@@ -92,7 +92,7 @@ def parse_objects(output: str) -> dict[str, Any]:
     """Parses the JSON lines that ``rowlock check`` has printed, and returns them by ``type``.
 
     The keys ``notices`` and ``reminders`` have the texts of all objects of those two types. A
-    reminder says that a regression file no longer applies.
+    reminder is a warning for the summary, for example that a regression file no longer applies.
 
     Raises:
         RowlockError: If they have results for several databases, isolation levels or variants.

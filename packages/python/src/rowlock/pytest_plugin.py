@@ -24,7 +24,7 @@ _HEADINGS = {
     _summary.NOTICE: "Notices from Rowlock",
     _summary.PARTIAL_PASS: "Rowlock checked only some of the runs",
     _summary.REPORT: "Reports of Rowlock with ROWLOCK_OPTIONS",
-    _summary.REMINDER: "Regression files of Rowlock that no longer apply",
+    _summary.REMINDER: "Warnings from Rowlock",
 }
 
 

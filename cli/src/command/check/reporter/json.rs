@@ -103,6 +103,9 @@ impl Reporter for Json<'_> {
     }
 
     fn finish(&mut self, report: &RunReport, exit: Exit) -> Result<(), Failure> {
+        if self.config.has_altered_search {
+            self.output.json(&reminder::of_altered_search())?;
+        }
         let mut tally = Tally::default();
         for case in report.files.iter().flat_map(|file| &file.cases) {
             count(case, &mut tally);

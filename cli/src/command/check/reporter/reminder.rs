@@ -1,10 +1,24 @@
-//! Tells the user of a test suite about a regression file that no longer applies. The packages for Rust,
-//! Python and Node.js show the text of a *reminder* at the end of their runner's output.
+//! Tells the user of a test suite that a test guards less than it seems to. The packages for Rust, Python
+//! and Node.js show the text of such a *reminder* even if the test passes, as late as their runner allows.
 
 use std::path;
 
 use rowlock_pipeline::report::text::shell_word;
+use rowlock_pipeline::run::test_options::VARIABLE;
 use serde_json::{Value, json};
+
+/// Returns the JSON line of a reminder.
+fn line(text: &str) -> String {
+    format!("{}\n", json!({ "type": "reminder", "text": text }))
+}
+
+/// Returns the JSON line for a check whose search the variable has changed. It does not quote the
+/// options, which can contain a password.
+pub(super) fn of_altered_search() -> String {
+    line(&format!(
+        "{VARIABLE} has changed the search, so the test may have another result without that variable"
+    ))
+}
 
 /// Returns the JSON object of the reminder that the JSON object of a `case` calls for, if any.
 /// `test_command` runs the test again.
