@@ -67,7 +67,7 @@ pub mod report {
     pub use rowlock_reports::real::ConfirmationReport;
     pub use rowlock_reports::status::Status;
     pub use rowlock_reports::terminal::CrossCheck;
-    pub use rowlock_reports::{fixes, policy, replay, scan, show, unforced};
+    pub use rowlock_reports::{fixes, policy, replay, saved_order, scan, show, unforced};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
 

@@ -18,7 +18,7 @@ pub enum OrderResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Obstacle {
-    /// The file is invalid, or is from a later version.
+    /// The file is invalid, or cannot be read.
     Unreadable,
     /// The check has other processes or another database, or forbids a fault of the order.
     Conditions,

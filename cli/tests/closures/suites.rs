@@ -120,3 +120,24 @@ fn a_regression_that_no_longer_applies_is_reported_after_the_summary() {
     let files = fs::read_dir(directory.join("regressions")).unwrap();
     assert_eq!(files.count(), 0);
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test edits its input file")]
+fn a_regression_of_a_later_version_is_an_error_and_stays_untouched() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    run(directory, &[BUG]);
+    let mut files = fs::read_dir(directory.join("regressions")).unwrap();
+    let file = files.next().unwrap().unwrap().path();
+    let saved = fs::read_to_string(&file).unwrap();
+    for version in ["rowlock schedule ", "with version: "] {
+        let later = saved.replacen(version, &format!("{version}9"), 1);
+        fs::write(&file, &later).unwrap();
+        for variables in [&[][..], &[BUG]] {
+            let (passes, text) = run(directory, variables);
+            assert!(!passes, "{text}");
+            assert!(text.contains("from a later version of Rowlock"), "{text}");
+            assert_eq!(fs::read_to_string(&file).unwrap(), later);
+        }
+    }
+}

@@ -81,10 +81,11 @@ impl TestCheck {
         self.adopted_file.is_some()
     }
 
-    /// Gives the adopted file the name and the headers of this check, which has failed in the order
-    /// `saved`. Returns the new path, or `None` if that is not the adopted order or it stays where it is.
+    /// Moves the adopted file, if there is one, to the name of this check, which has failed in the
+    /// order `saved`. Returns the new path if it has done so.
     fn take_over(&self, saved: &SavedOrder) -> Option<String> {
         let (adopted, own) = (self.adopted_file.as_ref()?, self.regression_file.as_ref()?);
+        // With the variable, `saved` can be another order, and the user may run that command again.
         if !self.may_save || replay_path().is_some() {
             return None;
         }
@@ -98,7 +99,7 @@ impl TestCheck {
         }
         file::replace(own, order.to_string().as_bytes(), Access::Default).ok()?;
         // A file that remains does no harm, since a check prefers the one with its own name.
-        let _ = std::fs::remove_file(adopted);
+        let _ = fs::remove_file(adopted);
         Some(own.display().to_string())
     }
 
@@ -261,7 +262,16 @@ impl Checker<'_> {
             }
             return Some(report);
         };
+        // A search could overwrite the file, or pass although its order still fails.
+        if let Err(failure) = saved_order::reject_later(path) {
+            let mut report = CaseReport::new(selected.named.clone());
+            add_failure(&mut report, failure);
+            self.config.html.finish_case(&report);
+            return Some(report);
+        }
         let (failed, (result, reason)) = self.replay_regression(selected, path);
+        // An adopted file that has failed again now has the name of this check.
+        let path = self.config.existing_regression().unwrap_or(path);
         let content = fs::read(path).ok();
         let (mut report, text) = match failed {
             Some(report) => (

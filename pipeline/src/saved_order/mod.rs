@@ -37,6 +37,7 @@ use rowlock_model::redact;
 use rowlock_model::scope::BackendKind;
 use rowlock_real::search::SavedMoves;
 use rowlock_reports::saved_order::{Obstacle, OrderResult};
+use rowlock_scenarios::format::{Format, LaterVersion};
 use rowlock_wire::explore::SeedOptions;
 
 pub(crate) use self::requirements::conditions_of;
@@ -187,16 +188,35 @@ impl Finder {
     }
 }
 
+/// The format of the `with` headers.
+const HEADERS: Format = Format {
+    name: "saved order",
+    version: VERSION,
+};
+
 /// Checks that this version of Rowlock can read the `with` headers of a file.
 fn check_version(conditions: &Conditions) -> Result<(), String> {
     match optional(conditions, "version")?.unwrap_or(1) {
         0 => Err("the header `with version` is invalid: the first version is 1".to_owned()),
-        1..=VERSION => Ok(()),
-        later => Err(format!(
-            "a later version of Rowlock has saved this order: its `with` headers have version {later}, \
-             and this Rowlock reads those up to version {VERSION}; upgrade Rowlock to replay the order"
-        )),
+        found => HEADERS.reject_later(found).map_err(with_help),
     }
+}
+
+fn with_help(later: LaterVersion) -> String {
+    format!("{later}; {}", LaterVersion::HELP)
+}
+
+/// Fails if a later version of Rowlock has written the file at `path`. Its other defects are ignored.
+pub(crate) fn reject_later(path: &Path) -> Result<(), Failure> {
+    let Ok(source) = input::read_source(path) else {
+        return Ok(());
+    };
+    let checked = ScheduleFile::reject_later(&source.text).and_then(|()| {
+        let file = ScheduleFile::parse(source).ok();
+        let found = file.and_then(|file| optional(&file.conditions, "version").ok()?);
+        found.map_or(Ok(()), |found| HEADERS.reject_later(found))
+    });
+    checked.map_err(|later| Failure::Usage(format!("{}: {}", path.display(), with_help(later))))
 }
 
 /// The order in which programs have violated a property in an earlier check.

@@ -16,6 +16,7 @@ use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
+use crate::format::LaterVersion;
 use crate::scenario::is_label;
 use crate::source::{FileError, Source};
 
@@ -142,6 +143,14 @@ impl ScheduleFile {
     /// Returns the first problem in the file, with its location.
     pub fn parse(source: Source) -> Result<ScheduleFile, FileError> {
         read::schedule(&source).map_err(|problem| FileError::new(source, vec![problem]))
+    }
+
+    /// Checks only the version of the schedule file with this `text`.
+    ///
+    /// # Errors
+    /// Fails if that version is later than this release knows.
+    pub fn reject_later(text: &str) -> Result<(), LaterVersion> {
+        read::reject_later(text)
     }
 
     /// Returns the default session number for a session label. Sessions that are open at the start

@@ -19,7 +19,7 @@ use super::literal::{Cursor, ParseMessage};
 use super::write::{default_tag, implied_kind, needs_quotes};
 use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
 use crate::SESSIONS_MAX;
-use crate::format::Format;
+use crate::format::{Format, LaterVersion};
 use crate::scenario::{LABEL_HELP, is_label};
 use crate::source::{Problem, Source};
 
@@ -89,13 +89,18 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
     Ok(file)
 }
 
+/// Fails if the first line of `text` states a later version of the format.
+pub(super) fn reject_later(text: &str) -> Result<(), LaterVersion> {
+    let line = Lines::new(text).next_raw().map_or("", |line| line.text);
+    match line.strip_prefix("rowlock schedule ").map(str::parse) {
+        Some(Ok(version)) => FORMAT.reject_later(version),
+        _ => Ok(()),
+    }
+}
+
 /// Checks the first line of a file, which states the version of its format.
 fn check_version(line: &str) -> Result<(), Problem> {
-    let stated = line.strip_prefix("rowlock schedule ");
-    if let Some(Ok(version)) = stated.map(str::parse) {
-        let checked = FORMAT.reject_later(version);
-        checked.map_err(|later| later.at(0..line.len()))?;
-    }
+    reject_later(line).map_err(|later| later.at(0..line.len()))?;
     if line != HEADER {
         let message = format!("expected `{HEADER}` on the first line");
         return Err(Problem::new(0..0, message));

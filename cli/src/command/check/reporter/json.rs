@@ -64,13 +64,12 @@ impl Reporter for Json<'_> {
         }
         if let Some(result) = report.result() {
             let is_verbose = self.output.render_options.verbose;
-            let case = json::case(result, is_verbose);
-            self.output.json(&case)?;
+            self.output.json(&json::case(result, is_verbose))?;
             if let Some(command) = &self.config.renewing_command
-                && let Ok(case) = serde_json::from_str(&case)
-                && let Some(reminder) = reminder::for_case(&case, command)
+                && let Some(order) = &result.replay
+                && let Some(reminder) = reminder::of_order(order, command)
             {
-                self.output.json(&format!("{reminder}\n"))?;
+                self.output.json(&reminder)?;
             }
         }
         // A test shows only this text, and not the objects of the steps.

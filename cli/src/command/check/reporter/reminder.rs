@@ -3,9 +3,10 @@
 
 use std::path;
 
+use rowlock_pipeline::report::saved_order::{Obstacle, OrderResult, TriedOrder};
 use rowlock_pipeline::report::text::shell_word;
 use rowlock_pipeline::run::test_options::VARIABLE;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Returns the JSON line of a reminder.
 fn line(text: &str) -> String {
@@ -20,54 +21,67 @@ pub(super) fn of_altered_search() -> String {
     ))
 }
 
-/// Returns the JSON object of the reminder that the JSON object of a `case` calls for, if any.
-/// `test_command` runs the test again.
-pub(super) fn for_case(case: &Value, test_command: &str) -> Option<Value> {
-    let replay = &case["replay"];
-    let is_stale = replay["is_regression"] == true
-        && replay["result"] == "inapplicable"
-        && replay["is_renewed"] != true;
-    if !is_stale {
+/// Returns the JSON line of the reminder that the result of `order` calls for, if any. `test_command`
+/// runs the test again.
+pub(super) fn of_order(order: &TriedOrder, test_command: &str) -> Option<String> {
+    let OrderResult::Inapplicable(obstacle) = order.result else {
+        return None;
+    };
+    if !order.is_regression || order.is_renewed {
         return None;
     }
     // The user's shell need not be in the working directory of the check.
-    let file = path::absolute(replay["file"].as_str()?).ok()?;
-    let text = format!(
-        "a regression file no longer applies, so it guards nothing: {}\n  \
-         to delete it: rm {}\n  \
-         to renew it, put the bug back and run: {test_command}",
-        replay["reason"].as_str()?,
-        shell_word(&file.to_string_lossy()),
-    );
-    Some(json!({ "type": "reminder", "text": text }))
+    let file = path::absolute(&order.file).ok()?;
+    let file = shell_word(&file.to_string_lossy());
+    let reason = &order.reason;
+    Some(line(&match obstacle {
+        // The file may be sound, for example if a slow machine has caused a timeout.
+        Obstacle::Inconclusive => format!(
+            "the replay of the regression file {file} was inconclusive, so that file has guarded \
+             nothing in this run: {reason}\n  \
+             to try it again, run: {test_command}"
+        ),
+        Obstacle::Unreadable | Obstacle::Conditions | Obstacle::FaultMissed => format!(
+            "a regression file no longer applies, so it guards nothing: {reason}\n  \
+             to delete it: rm {file}\n  \
+             to renew it, put the bug back and run: {test_command}"
+        ),
+    }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn reminder(change: fn(&mut TriedOrder)) -> Option<String> {
+        let mut order = TriedOrder {
+            file: "/my app/a.schedule".to_owned(),
+            is_regression: true,
+            result: OrderResult::Inapplicable(Obstacle::FaultMissed),
+            reason: "its crash has not struck".to_owned(),
+            is_renewed: false,
+        };
+        change(&mut order);
+        of_order(&order, "pytest a.py")
+    }
+
     #[test]
     fn only_a_regression_that_guards_nothing_gets_a_reminder() {
-        let stale = json!({ "replay": {
-            "file": "/my app/a.schedule", "is_regression": true,
-            "result": "inapplicable", "reason": "its crash has not struck",
-        }});
-        assert_eq!(
-            for_case(&stale, "pytest a.py").unwrap()["text"],
-            "a regression file no longer applies, so it guards nothing: its crash has not struck\n  \
-             to delete it: rm '/my app/a.schedule'\n  \
-             to renew it, put the bug back and run: pytest a.py"
-        );
-        for (key, value) in [
-            ("result", json!("passed")),
-            ("result", json!("reproduced")),
-            ("is_regression", json!(false)),
-            ("is_renewed", json!(true)),
-        ] {
-            let mut case = stale.clone();
-            case["replay"][key] = value;
-            assert_eq!(for_case(&case, "pytest"), None, "{case}");
-        }
-        assert_eq!(for_case(&json!({}), "pytest"), None);
+        let text = "a regression file no longer applies, so it guards nothing: its crash has not struck\n  \
+                    to delete it: rm '/my app/a.schedule'\n  \
+                    to renew it, put the bug back and run: pytest a.py";
+        assert_eq!(reminder(|_| {}), Some(line(text)));
+        assert_eq!(reminder(|it| it.result = OrderResult::Passed), None);
+        assert_eq!(reminder(|it| it.result = OrderResult::Reproduced), None);
+        assert_eq!(reminder(|it| it.is_regression = false), None);
+        assert_eq!(reminder(|it| it.is_renewed = true), None);
+    }
+
+    #[test]
+    fn an_inconclusive_replay_is_no_reason_to_delete_the_file() {
+        let text = reminder(|it| it.result = OrderResult::Inapplicable(Obstacle::Inconclusive));
+        let text = text.unwrap();
+        assert!(text.contains("a.schedule' was inconclusive"), "{text}");
+        assert!(!text.contains("rm "), "{text}");
     }
 }
