@@ -83,7 +83,7 @@ fn the_variable_overrides_the_test_and_is_named_in_errors() {
 #[test]
 fn an_altered_search_is_reported_after_the_summary_of_a_pass() {
     let directory = tempfile::tempdir().unwrap();
-    for (options, is_altered) in [("--isolation serializable", true), ("-v", false)] {
+    for (options, is_altered) in [("--seed 2", true), ("-v", false)] {
         let (passes, text) = run(directory.path(), &[("ROWLOCK_OPTIONS", options)]);
         let (_, end) = text.split_once("\ntest result: ").unwrap();
         let has_warning = end.contains("ROWLOCK_OPTIONS has changed the search");

@@ -71,7 +71,7 @@ test("a regression follows a renamed worker, and is reported once it no longer a
 
   // The file is damaged and the worker is fixed. The command, and so the name of the check, stays the same.
   const [file] = files().map((name) => join(cwd, "rowlock-regressions", name));
-  writeFileSync(file, readFileSync(file, "utf8").replace(/^with stage .*\n/m, ""));
+  writeFileSync(file, readFileSync(file, "utf8").replace(/^with stage:.*\n/m, ""));
   writeFileSync(join(cwd, "renamed.js"), `process.argv[2] = "--lock"; ${WORKER}`);
   const output = run({ ...BUG, WORKER: "renamed.js" });
   assert.match(output, /no longer applies[\s\S]*node --test --test-name-pattern=[\s\S]* pass 1\n/);

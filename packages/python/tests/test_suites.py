@@ -47,6 +47,7 @@ def insert(url):
 def test_environment(rowlock):
     rowlock.setup_command(["sh", "-c", 'test -z "$ROWLOCK_OPTIONS"'])
     rowlock.setup("CREATE TABLE seen (is_set boolean)").faults("none").process(insert)
+    rowlock.allow_no_contention()
     rowlock.never("inherited", "SELECT 1 FROM seen WHERE is_set").assert_holds()
 """
 BUG = {"VALUE": "n + 1"}
