@@ -70,12 +70,24 @@ fn the_variable_overrides_the_test_and_is_named_in_errors() {
         ("--max-states 1", "expected holds, found incomplete"),
         ("--confrim", "ROWLOCK_OPTIONS: unexpected argument"),
         ("--html 'a.html", "ROWLOCK_OPTIONS: a quote is not closed"),
+        ("--fail-on violated", "--fail-on is not allowed"),
         ("--max-time 5", "also has the options in ROWLOCK_OPTIONS"),
         ("postgres://me:hunter2@db/x", "ROWLOCK_OPTIONS: unexpected"),
     ] {
         let (passes, text) = run(directory.path(), &[("ROWLOCK_OPTIONS", options)]);
         assert!(!passes && text.contains(expected), "{text}");
         assert!(!text.contains("hunter2"), "{text}");
+    }
+}
+
+#[test]
+fn an_altered_search_is_reported_after_the_summary_of_a_pass() {
+    let directory = tempfile::tempdir().unwrap();
+    for (options, is_altered) in [("--seed 2", true), ("-v", false)] {
+        let (passes, text) = run(directory.path(), &[("ROWLOCK_OPTIONS", options)]);
+        let (_, end) = text.split_once("\ntest result: ").unwrap();
+        let has_warning = end.contains("ROWLOCK_OPTIONS has changed the search");
+        assert!(passes && has_warning == is_altered, "{text}");
     }
 }
 
@@ -107,4 +119,25 @@ fn a_regression_that_no_longer_applies_is_reported_after_the_summary() {
     assert!(shell.status().unwrap().success());
     let files = fs::read_dir(directory.join("regressions")).unwrap();
     assert_eq!(files.count(), 0);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test edits its input file")]
+fn a_regression_of_a_later_version_is_an_error_and_stays_untouched() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    run(directory, &[BUG]);
+    let mut files = fs::read_dir(directory.join("regressions")).unwrap();
+    let file = files.next().unwrap().unwrap().path();
+    let saved = fs::read_to_string(&file).unwrap();
+    for version in ["rowlock schedule ", "with version: "] {
+        let later = saved.replacen(version, &format!("{version}9"), 1);
+        fs::write(&file, &later).unwrap();
+        for variables in [&[][..], &[BUG]] {
+            let (passes, text) = run(directory, variables);
+            assert!(!passes, "{text}");
+            assert!(text.contains("from a later version of Rowlock"), "{text}");
+            assert_eq!(fs::read_to_string(&file).unwrap(), later);
+        }
+    }
 }

@@ -64,13 +64,12 @@ impl Reporter for Json<'_> {
         }
         if let Some(result) = report.result() {
             let is_verbose = self.output.render_options.verbose;
-            let case = json::case(result, is_verbose);
-            self.output.json(&case)?;
+            self.output.json(&json::case(result, is_verbose))?;
             if let Some(command) = &self.config.renewing_command
-                && let Ok(case) = serde_json::from_str(&case)
-                && let Some(reminder) = reminder::for_case(&case, command)
+                && let Some(order) = &result.replay
+                && let Some(reminder) = reminder::of_order(order, command)
             {
-                self.output.json(&format!("{reminder}\n"))?;
+                self.output.json(&reminder)?;
             }
         }
         // A test shows only this text, and not the objects of the steps.
@@ -103,6 +102,9 @@ impl Reporter for Json<'_> {
     }
 
     fn finish(&mut self, report: &RunReport, exit: Exit) -> Result<(), Failure> {
+        if self.config.has_altered_search {
+            self.output.json(&reminder::of_altered_search())?;
+        }
         let mut tally = Tally::default();
         for case in report.files.iter().flat_map(|file| &file.cases) {
             count(case, &mut tally);
