@@ -10,6 +10,7 @@ use rowlock_real::confirm::{ConfirmationRun, can_skip_waits};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock_reports::real::ConfirmationReport;
+use rowlock_scenarios::replay::free::FreeHarness;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 use rowlock_scenarios::scenario::{Body, Process};
 

@@ -160,7 +160,11 @@ impl FreeHarness for LiveHarness {
 
     fn restore_rows(&mut self) -> bool {
         self.plans.unsent = self.plans.announced;
-        self.copy_rows_back().is_some()
+        self.clock().is_none_or(|clock| clock.reset().is_ok()) && self.copy_rows_back().is_some()
+    }
+
+    fn has_settable_clock(&self) -> bool {
+        self.clock().is_some()
     }
 
     fn connect_free(

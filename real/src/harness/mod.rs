@@ -315,12 +315,6 @@ impl LiveHarness {
         }
     }
 
-    /// Returns whether Rowlock can set the server's clock. An advance of the clock then takes no real
-    /// time, unless the sessions go through a pooler.
-    pub fn has_settable_clock(&self) -> bool {
-        self.clock().is_some()
-    }
-
     fn clock(&self) -> Option<&ServerClock> {
         match &self.server {
             Server::Postgres(server) => server.server()?.clock(),

@@ -11,7 +11,7 @@ use rowlock_real::confirm::ConfirmationRun;
 use rowlock_reports::replay::{ReplayReport, Summary};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::{Harness, HarnessError};
-use rowlock_scenarios::replay::free::{Evidence, reproduce};
+use rowlock_scenarios::replay::free::{Evidence, FreeHarness, reproduce};
 use rowlock_scenarios::replay::{
     Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
 };

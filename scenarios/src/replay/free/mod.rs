@@ -35,9 +35,13 @@ pub trait FreeHarness: Harness {
     /// restore them. A reset discards them.
     fn save_rows(&mut self);
 
-    /// Restores the saved rows and sequences, but not the schema. No session may be open. Returns
-    /// false if that is impossible, and the database must then be reset.
+    /// Restores the saved rows and sequences and the clock, but not the schema. No session may be
+    /// open. Returns false if that is impossible, and the database must then be reset.
     fn restore_rows(&mut self) -> bool;
+
+    /// Returns whether Rowlock can set the server's clock. [`Harness::advance`] then takes no real
+    /// time, unless the sessions go through a pooler.
+    fn has_settable_clock(&self) -> bool;
 
     /// Opens a session and runs `script` in it.
     ///

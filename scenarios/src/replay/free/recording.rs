@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::{Outcome, Property};
@@ -78,9 +77,8 @@ impl Recording {
     }
 
     fn add_file_event(&mut self, file: &ScheduleFile, at: usize, event: &Event) {
-        if let Choice::Advance(micros) = event.choice {
-            let by = Duration::from_micros(micros.max(0).unsigned_abs());
-            return self.cues.push(Cue::Advance(by));
+        if let Choice::Advance(_) = event.choice {
+            return self.cues.push(Cue::Advance(event.choice.clock_advance()));
         }
         let (process, mut session) = self.find_session(file, &event.actor);
         if event.statement.as_ref().and_then(local_action).is_some() {

@@ -26,6 +26,9 @@ const STALL_TIME: Duration = Duration::from_millis(300);
 /// The maximum time that a round waits for anything to happen after its last cue.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The maximum time that a cue waits for a statement that is expected to complete.
+const RESULT_TIME: Duration = Duration::from_millis(100);
+
 /// An instruction that influences a round. Cues are followed in order. The numbers are zero-based
 /// indexes of processes and of their sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +39,7 @@ pub enum Cue {
     Await(usize, Patience),
     /// Waits until the processes together have sent this many statements, or cannot send more.
     AfterStatements(usize),
-    /// Lets this much real time pass.
+    /// Lets this much time pass on the server, which takes real time unless its clock can be set.
     Advance(Duration),
     /// Stops a process. Its connections stay open until [`Cue::Notice`] or after the last cue.
     Crash(usize),
@@ -102,6 +105,13 @@ struct Participant {
     /// How the connection is lost during the next statement.
     loss: Option<Loss>,
     is_finished: bool,
+}
+
+impl Participant {
+    /// Returns whether the process has a turn to use or a result to receive.
+    fn has_work(&self) -> bool {
+        (self.turns > 0 && !self.is_finished) || self.slots.iter().any(|slot| slot.is_busy)
+    }
 }
 
 /// A connection that its client has given up, but that is still open.
@@ -316,11 +326,9 @@ impl<'a> Round<'a> {
         match cue {
             Cue::Turn(process) => self.participants[process].turns += 1,
             Cue::Await(process, patience) => {
-                let participant = &self.participants[process];
-                let has_turns = participant.turns > 0 && !participant.is_finished;
-                if has_turns || participant.slots.iter().any(|slot| slot.is_busy) {
+                if self.participants[process].has_work() {
                     let limit = match patience {
-                        Patience::Result => Duration::from_millis(100),
+                        Patience::Result => RESULT_TIME,
                         Patience::Block => Duration::from_millis(3) + self.max_delay,
                         Patience::Preemption => self.random.delay(self.max_delay),
                         Patience::Timeout => Duration::from_secs(2),
@@ -332,8 +340,7 @@ impl<'a> Round<'a> {
                 let is_finished = self.participants.iter().all(|p| p.is_finished);
                 return Ok(self.statements >= count || is_finished);
             }
-            Cue::Advance(by) if !self.has_waited(by) => return Ok(false),
-            Cue::Advance(by) => self.shared.advanced_micros += by.as_micros() as i64,
+            Cue::Advance(by) => return self.pass_time(by),
             Cue::Crash(process) => {
                 self.participants[process].is_finished = true;
                 for session in 0..self.participants[process].slots.len() {
@@ -362,6 +369,25 @@ impl<'a> Round<'a> {
                 }
             }
         }
+        Ok(true)
+    }
+
+    /// Carries out a [`Cue::Advance`]. Returns false if it has to wait.
+    fn pass_time(&mut self, by: Duration) -> Result<bool, ReplayError> {
+        let mut real = by;
+        if self.harness.has_settable_clock() {
+            // The earlier requests must reach the server before its clock jumps.
+            let waits =
+                self.cue_deadline.is_some() || self.participants.iter().any(Participant::has_work);
+            real = by.min(if waits { RESULT_TIME } else { Duration::ZERO });
+        }
+        if !real.is_zero() && !self.has_waited(real) {
+            return Ok(false);
+        }
+        if real < by {
+            self.harness.advance(by.saturating_sub(real))?;
+        }
+        self.shared.advanced_micros += by.as_micros() as i64;
         Ok(true)
     }
 
