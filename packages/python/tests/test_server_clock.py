@@ -1,5 +1,6 @@
-"""Confirms the failures of workers on a real PostgreSQL whose clock Rowlock sets."""
+"""Confirms failures and replays schedules on a real PostgreSQL whose clock Rowlock sets."""
 
+import json
 import os
 import subprocess
 import sys
@@ -87,3 +88,72 @@ def test_a_lost_job_is_not_confirmed_if_a_lease_brings_it_back(tmp_path: Path) -
     report = lose_job(tmp_path, "now() + interval '1 hour'")
     assert "not checked on PostgreSQL" in report
     assert "0 of 1 counterexample confirmed" in report
+
+
+HEADER = """rowlock schedule 1
+title: Time passes
+scenario: absent.toml
+property: nothing expires
+database: postgres
+isolation: read committed
+process holder
+"""
+
+# The server cannot pause at this point, so the replay falls back to free rounds.
+UNFORCED = """granularity: row
+setup: CREATE TABLE lease AS SELECT now() + interval '1 day' AS due
+
+events
+holder first #0: DELETE FROM lease WHERE due < now()
+  -> 0 affected
++86401000000us
+holder second #1: DELETE FROM lease WHERE due < now()
+  -> pauses before 'calling now'
+holder continues second
+  -> 1 affected
+  tag 'DELETE'
+"""
+
+# The waiter is suspended from the rollback until it resumes.
+LATE_WAITER = """process waiter
+setup: CREATE TABLE job AS SELECT 1 AS id
+
+events
+holder begin #0: BEGIN
+  -> ok
+holder take #1: DELETE FROM job
+  -> 1 affected
+waiter limit #0: SET lock_timeout = '1h'
+  -> ok
+waiter take #1: DELETE FROM job
+  -> waits for holder
++1800000000us
+holder undo #2: ROLLBACK
+  -> ok
++3600000000us
+waiter resumes take
+  -> 1 affected
+  tag 'DELETE'
+"""
+
+
+def replay_statements(directory: Path, schedule: str) -> dict[str, object]:
+    """Replays a schedule on a temporary server, and returns its result."""
+    path = directory / "time.schedule"
+    path.write_text(HEADER + schedule)
+    command = [find_binary(), "replay", path, "--on=postgres", "--format=json"]
+    # A wait in real time would otherwise block the tests for a day.
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=600)
+    assert result.stdout, result.stderr
+    return dict(json.loads(result.stdout.splitlines()[0]))
+
+
+def test_each_free_round_skips_its_waits_from_the_same_time(tmp_path: Path) -> None:
+    result = replay_statements(tmp_path, UNFORCED)
+    assert result["verdict"] == "reproduced", result
+    assert result["reproduced"] == result["rounds"] != 1
+
+
+def test_a_suspended_waiter_gets_the_timeout_that_was_skipped(tmp_path: Path) -> None:
+    result = replay_statements(tmp_path, LATE_WAITER)
+    assert str(result.get("got")).startswith("error 55P03"), result

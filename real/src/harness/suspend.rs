@@ -43,6 +43,11 @@ impl SuspendedBackends {
         });
     }
 
+    /// Returns the process IDs of the suspended backends.
+    pub(crate) fn pids(&self) -> &[i64] {
+        &self.0
+    }
+
     /// Returns whether no backend is suspended.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()

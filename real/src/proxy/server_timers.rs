@@ -22,7 +22,7 @@ impl<'a> Execution<'a> {
             return self.settle();
         }
         match self.skipping_clock() {
-            Some(clock) => clock.skip(duration, &self.backends(), self.interrupt)?,
+            Some(clock) => self.skip(clock, duration)?,
             None => self.sleep(duration)?,
         }
         let drivers = self.members.iter_mut().filter_map(Member::driver_mut);
@@ -30,6 +30,16 @@ impl<'a> Execution<'a> {
             driver.elapsed += duration;
         }
         self.settle()
+    }
+
+    /// Moves the server's running `clock` forward for all sessions, including the suspended ones.
+    fn skip(&self, clock: &ServerClock, duration: Duration) -> Result<(), Halt> {
+        let mut backends = self.backends();
+        backends.extend(self.suspended.pids().iter().map(|pid| Backend {
+            pid: *pid as i32,
+            is_busy: true,
+        }));
+        clock.skip(duration, &backends, self.interrupt)
     }
 
     /// Returns the real time of day plus the waits that the run has skipped, in microseconds since 1970.

@@ -43,12 +43,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use super::user::User;
 use crate::halt::{Halt, ProxyError};
+use crate::proxy::recording::now_micros;
 
 /// The compiled library. It is empty if it could not be built for this platform.
 static LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/clock.so"));
@@ -163,7 +163,7 @@ impl ServerClock {
     /// Lets the clock run at real speed, starting at `micros` microseconds since 1970. Timeouts that
     /// start from now on fire by themselves.
     pub(crate) fn run_from(&self, micros: i64) -> Result<(), Halt> {
-        self.set((micros - real_micros()) * 2)
+        self.set((micros - now_micros()) * 2)
     }
 
     /// Gives the server the real time again.
@@ -173,7 +173,7 @@ impl ServerClock {
 
     /// Returns the time that the clock shows, in microseconds since 1970.
     pub(crate) fn now(&self) -> i64 {
-        let running = || real_micros() + (self.setting.load(Ordering::Relaxed) >> 1);
+        let running = || now_micros() + (self.setting.load(Ordering::Relaxed) >> 1);
         self.frozen_time().unwrap_or_else(running)
     }
 
@@ -239,11 +239,6 @@ impl ServerClock {
     fn set_flag(&self, pid: i32, field: usize, value: u8) -> io::Result<()> {
         self.file.write_all_at(&[value], offset(pid, field))
     }
-}
-
-fn real_micros() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.unwrap_or_default().as_micros() as i64
 }
 
 /// Returns the position in the file of a field of the entry of the process `pid`.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::clock::{ProcessState, ServerClock, Timers, Wakeup};
 use crate::client::{STATEMENT_TIMEOUT, slow_statement};
@@ -22,7 +22,8 @@ pub(crate) struct Backend {
 impl ServerClock {
     /// Moves the running clock forward, with the effects that waiting for `duration` would have on
     /// `backends`. The clock stops at each of their timers on the way, so that a statement which a
-    /// timeout has unblocked runs at that time, and not at the end of the jump.
+    /// timeout has unblocked runs at that time, and not at the end of the jump. A suspended backend
+    /// handles its timers when it is resumed.
     pub(crate) fn skip(
         &self,
         duration: Duration,
@@ -36,8 +37,8 @@ impl ServerClock {
             let reason = "the schedule advances the clock beyond the dates that Rowlock can set";
             return Err(Halt::Limit(reason.to_owned()));
         };
-        let mut backends = backends.to_vec();
-        backends.retain(|backend| !is_suspended(backend.pid));
+        let (suspended, backends): (Vec<Backend>, Vec<Backend>) =
+            backends.iter().partition(|it| is_suspended(it.pid));
         loop {
             check_interrupt(interrupt)?;
             let mut next = end;
@@ -59,6 +60,12 @@ impl ServerClock {
             if timers.and_then(Timers::next).is_some() {
                 self.wake_and_await(backend.pid, Wakeup::Alarm, interrupt)?;
             }
+        }
+        // As after a real wait, the alarm stays pending until the backend is resumed. Its handler then
+        // fires the timeouts that are due, even if the lock has been granted, and sets the others anew.
+        for pid in suspended.iter().filter_map(|it| Pid::from_raw(it.pid)) {
+            // The backend may have exited.
+            let _ = kill_process(pid, Signal::ALARM);
         }
         Ok(())
     }

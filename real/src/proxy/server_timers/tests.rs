@@ -7,7 +7,6 @@ use std::time::Duration;
 use rowlock_model::{Dialect, Isolation, Value};
 use rowlock_program::ConnectionId;
 
-use crate::harness::suspend::SuspendedBackends;
 use crate::postgres::frontend::{c_string, frame};
 use crate::proxy::database::Database;
 use crate::proxy::dbms::Handshake;
@@ -38,7 +37,7 @@ fn a_skip_of_the_running_clock_has_the_effects_of_a_wait() {
     let cases = [
         timeouts_fire_in_order,
         later_timeout_fires_by_itself,
-        suspended_backend_is_left_alone,
+        suspended_backend_times_out_when_resumed,
     ];
     run_cases(&cases, |clock| clock.run_from(START).unwrap());
 }
@@ -89,27 +88,31 @@ fn timeouts_fire_in_order(run: &mut Execution<'_>) {
 fn later_timeout_fires_by_itself(run: &mut Execution<'_>) {
     let waiter = wait_for_an_hour(run);
     skip(run, HOUR - Duration::from_millis(300));
+    expect_lock_timeout(run, waiter);
+}
+
+fn suspended_backend_times_out_when_resumed(run: &mut Execution<'_>) {
+    let waiter = wait_for_an_hour(run);
+    // This fires the deadlock check, whose alarm would otherwise reveal the timeout within a second.
+    skip(run, HOUR / 2);
+    let pid = run.connections[waiter].pid();
+    run.suspended.set(&[pid.into()]).unwrap();
+    skip(run, HOUR);
+    assert!(run.connections[waiter].is_busy());
+    run.suspended.resume(|_| true);
+    expect_lock_timeout(run, waiter);
+}
+
+fn expect_lock_timeout(run: &mut Execution<'_>, waiter: usize) {
     while run.connections[waiter].is_busy() {
         run.await_sent_requests().unwrap();
     }
     assert_eq!(error_code(run, waiter), Some("55P03"));
 }
 
-fn suspended_backend_is_left_alone(run: &mut Execution<'_>) {
-    let waiter = wait_for_an_hour(run);
-    let mut suspended = SuspendedBackends::default();
-    suspended
-        .set(&[run.connections[waiter].pid().into()])
-        .unwrap();
-    skip(run, 2 * HOUR);
-    assert!(run.connections[waiter].is_busy());
-}
-
 fn skip(run: &mut Execution<'_>, duration: Duration) {
     let clock = run.database.dbms.clock().unwrap();
-    clock
-        .skip(duration, &run.backends(), run.interrupt)
-        .unwrap();
+    run.skip(clock, duration).unwrap();
     run.await_sent_requests().unwrap();
 }
 
