@@ -8,7 +8,7 @@ use super::scripts::ReplayItem;
 use super::{ReplayOptions, Target};
 use crate::report::Diagnostic;
 use crate::run::servers::REAL_WAIT_MAX;
-use crate::saved_order::{Finder, NEEDS_PROGRAMS, text_of};
+use crate::saved_order::{Finder, needs_programs};
 use crate::{database, supervise};
 
 /// Returns why `item` cannot be replayed, if it is an order of programs and there is a reason.
@@ -25,7 +25,7 @@ pub(super) fn obstacle(item: &ReplayItem<'_>, config: &ReplayOptions) -> Option<
              PostgreSQL without a pooler",
             rough_duration_text(wait.as_millis() as u64)
         )
-    } else if let Some(reason) = text_of(&file.conditions, NEEDS_PROGRAMS) {
+    } else if let Some(reason) = needs_programs::reason(&file.conditions) {
         format!("this order needs its programs: {reason}")
     } else if is_simulated && !repeats_on_simulator(item, config) {
         "this order needs its programs: the statements alone have other results, for example because \

@@ -19,6 +19,7 @@ use super::{Case, ExploreOptions, Failure};
 use crate::Violation;
 use crate::backend::{Backend, for_episodes};
 use crate::episodes::{RealDatabase, Runner};
+use crate::saved_order::needs_programs::NEVER_DONE;
 
 /// Returns why following the steps of a violation cannot show it, if only its episodes can.
 pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
@@ -33,7 +34,7 @@ pub(super) fn obstacle(case: &Case, violation: &Violation) -> Option<String> {
     }
     let is_endless =
         violation.property == Property::Stalled || case.checks_at_end(&violation.property);
-    is_endless.then(|| "only random runs can show that a job is never done".to_owned())
+    is_endless.then(|| NEVER_DONE.to_owned())
 }
 
 impl Checker<'_> {

@@ -18,6 +18,7 @@
 //!
 //! If you give a stage a setting that changes the steps of a run, add that setting to `Finder`.
 
+pub(crate) mod needs_programs;
 pub(crate) mod outline;
 #[cfg(test)]
 mod tests;
