@@ -7,6 +7,7 @@ mod programs;
 pub(crate) mod scripts;
 mod target;
 mod unforced;
+mod waits;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -102,9 +103,7 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
             return on_event(ReplayEvent::Interrupted(&message));
         }
         if let Some(diagnostic) = programs::obstacle(item, config) {
-            config.html.add_error(&item.case, &diagnostic);
-            let kind = ProblemKind::Unsupported;
-            on_event(ReplayEvent::Problem(&Problem { kind, diagnostic }))?;
+            report_obstacle(item, diagnostic, config, on_event)?;
             continue;
         }
         let Some((harness, _)) = harnesses.get_or_open(item, on_event)? else {
@@ -114,6 +113,10 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
             on_event(ReplayEvent::Skipped)?;
             continue;
         };
+        if let Some(diagnostic) = waits::obstacle(item, harness) {
+            report_obstacle(item, diagnostic, config, on_event)?;
+            continue;
+        }
         let simulated = match config.target {
             Target::Simulator(_) => None,
             _ => Some(database::harness(item.version)),
@@ -190,6 +193,18 @@ fn no_schedule_error(loaded: &[InputFile]) -> Failure {
          excluded by --on, --isolation or another option",
         targets.join(", ")
     ))
+}
+
+/// Reports why a schedule is not replayed.
+fn report_obstacle(
+    item: &ReplayItem<'_>,
+    diagnostic: Diagnostic,
+    config: &ReplayOptions,
+    on_event: &mut OnEvent<'_>,
+) -> Result<(), Failure> {
+    config.html.add_error(&item.case, &diagnostic);
+    let kind = ProblemKind::Unsupported;
+    on_event(ReplayEvent::Problem(&Problem { kind, diagnostic }))
 }
 
 /// Reports a replay that reached a limit or panicked.
