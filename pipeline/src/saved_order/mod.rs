@@ -20,6 +20,7 @@
 //! If you give a stage a setting that changes the steps of a run, add that setting to `Finder`, raise
 //! `VERSION`, and keep reading the headers of all earlier versions.
 
+pub(crate) mod needs_programs;
 pub(crate) mod outline;
 mod requirements;
 #[cfg(test)]
