@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::{Choice, Event, Statement};
-use rowlock_model::{Outcome, Property, Value};
+use rowlock_model::{Dialect, ErrorClass, Outcome, Property, Value};
 
 use super::compare::{describe, outcomes_match};
 use super::deadlines::{Pacer, Timeouts};
@@ -36,7 +36,9 @@ pub(super) fn setup(file: &ScheduleFile) -> Setup<'_> {
         .schedule
         .events
         .iter()
-        .filter(|event| matches!(event.choice, Choice::Deadlock(_)))
+        .filter(|event| {
+            matches!(event.choice, Choice::Deadlock(_)) || ends_in_deadlock(file, event)
+        })
         .filter_map(|event| labels.iter().position(|label| *label == *event.actor))
         .collect();
     Setup {
@@ -46,6 +48,14 @@ pub(super) fn setup(file: &ScheduleFile) -> Setup<'_> {
         pooler: file.pooler,
         found_rows: file.found_rows,
     }
+}
+
+/// Returns whether `event` has the error of a deadlock as its outcome because a search on a real server
+/// has recorded the wait and the detection of the deadlock as one event.
+fn ends_in_deadlock(file: &ScheduleFile, event: &Event) -> bool {
+    file.is_from_real_server()
+        && file.database == Dialect::Postgres
+        && matches!(&event.outcome, Some(Outcome::Failed(error)) if error.class == ErrorClass::Deadlock)
 }
 
 fn session_config(file: &ScheduleFile, process: usize, label: String) -> SessionConfig {
@@ -139,11 +149,17 @@ impl EventSource for FileSource<'_> {
             self.had_unobserved_wait = true;
             done.own_outcome.clone_from(&event.outcome);
         }
+        let awaits_detection = ends_in_deadlock(self.file, event)
+            && matches!(done.own_outcome, Some(Outcome::Waits(_)));
+        if awaits_detection {
+            let slot = self.slot(sessions, &event.actor, None);
+            done.others.extend(sessions.deadlock(slot)?);
+        }
         // A schedule records the error of a session that is terminated while it waits as the
         // outcome of the termination.
         let is_victim =
             |response: &Response| *sessions.entries[response.slot].label == *event.actor;
-        if matches!(event.choice, Choice::Kill(_))
+        if (matches!(event.choice, Choice::Kill(_)) || awaits_detection)
             && let Some(at) = done.others.iter().position(is_victim)
         {
             done.own_outcome = Some(done.others.remove(at).outcome());

@@ -604,7 +604,10 @@ impl Tracer {
             .sent
             .iter()
             .filter_map(|s| Some((s.end?, s.alone.clone())));
-        let holdings = Vec::from_iter((0..=events.len()).map(|steps| self.reading(steps)));
+        let mut holdings = Vec::from_iter((0..=events.len()).map(|steps| self.reading(steps)));
+        if let Some(state) = self.closer(events).and_then(|step| holdings.get_mut(step)) {
+            state.locks.extend(self.closing_request.clone());
+        }
         let observed = Observed {
             dialect: self.dialect,
             window_start: None,
