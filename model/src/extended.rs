@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::inspection::{LockEntry, ServerState};
 use crate::schedule::{Event, ProtocolStep, SessionId, Statement};
+use crate::sql_text;
 use crate::table_lock::TableLockMode;
 use crate::verdict::Violation;
-use crate::{ErrorClass, Outcome};
+use crate::{Dialect, ErrorClass, Outcome};
 
 /// The lowest OID that PostgreSQL gives to an object that a user creates.
 pub const FIRST_USER_OID: u32 = 16_384;
@@ -102,6 +103,17 @@ impl Event {
     }
 }
 
+/// Returns `events` with the whole [text](Statement::text) of each `Parse` as its SQL. The cause of a
+/// violation on a real server is derived from this form, and so are the keys that baselines store.
+pub fn with_parsed_sql(events: &[Event]) -> Vec<Event> {
+    let mut events = events.to_vec();
+    for statement in events.iter_mut().flat_map(|event| &mut event.statement) {
+        statement.sql = statement.text();
+        statement.extended = None;
+    }
+    events
+}
+
 /// A run, from the point of view of one `Parse`.
 struct AfterParse<'a> {
     session: SessionId,
@@ -124,15 +136,21 @@ impl AfterParse<'_> {
     }
 
     /// Returns whether the `Parse` takes a table lock for which another session waits. A request
-    /// with `NOWAIT` leaves no trace in the states, so a failure to get a lock before the session's
-    /// next step also counts.
+    /// with `NOWAIT` leaves no trace in the states, so a `LOCK` statement that conflicts with it and
+    /// fails before the session's next step also counts.
     fn takes_contested_lock(&self) -> bool {
-        let mut others = self.events[1..]
+        let others = self.events[1..]
             .iter()
             .take_while(|event| event.actor != self.events[0].actor);
-        let has_refusal = others.any(|event| {
+        let failed = others.filter(|event| {
             matches!(&event.outcome, Some(Outcome::Failed(error)) if error.class == ErrorClass::Contention)
         });
+        let refused = Vec::from_iter(failed.flat_map(|event| &event.statement));
+        let has_refusal = |lock: &LockEntry| {
+            let sql = refused.iter().map(|statement| &*statement.sql);
+            sql.flat_map(|sql| sql_text::Statement::batch(sql, Dialect::Postgres))
+                .any(|statement| requests_conflicting_lock(&statement, lock))
+        };
         let is_new = |lock: &&LockEntry| {
             lock.session == Some(self.session)
                 && TableLockMode::of(lock).is_some()
@@ -147,8 +165,28 @@ impl AfterParse<'_> {
         };
         let after = self.states.first().into_iter();
         let mut taken = after.flat_map(|state| &state.locks).filter(is_new);
-        taken.any(|lock| has_refusal || is_awaited(lock))
+        taken.any(|lock| has_refusal(lock) || is_awaited(lock))
     }
+}
+
+/// Returns whether `statement` is a `LOCK` of the table of `lock`, in a mode that conflicts with it.
+fn requests_conflicting_lock(statement: &sql_text::Statement<'_>, lock: &LockEntry) -> bool {
+    let held = TableLockMode::of(lock).filter(|mode| !mode.is_metadata());
+    let Some(held) = held.filter(|_| statement.is(0, &["lock"])) else {
+        return false;
+    };
+    let is_requested = |mode: TableLockMode| {
+        let keywords = mode.keywords().unwrap_or_default().to_ascii_lowercase();
+        statement.has_phrase(&Vec::from_iter(format!("in {keywords} mode").split(' ')))
+    };
+    // Without a mode, the statement takes the strongest one.
+    let requested = TableLockMode::postgres().find(|mode| is_requested(*mode));
+    let names_table = statement.list(1).into_iter().any(|mut item| {
+        let start = item.find(|at| !statement.is(*at, &["table", "only"]));
+        let table = start.and_then(|at| statement.table_at(at));
+        table.is_some_and(|table| table.matches(&lock.object))
+    });
+    names_table && requested.is_none_or(|mode| mode.conflicts(held))
 }
 
 /// Marks each `Parse` of a counterexample that takes the snapshot of its transaction, or a table lock
@@ -280,10 +318,21 @@ mod tests {
         );
         let compatible = lock(1, "RowExclusiveLock", true);
         assert_eq!(effect(query("b"), Some(compatible)), None);
-        let mut refused = query("b");
-        let error = DbError::postgres("55P03", "could not obtain lock");
-        refused.outcome = Some(Outcome::Failed(error));
-        assert_eq!(effect(refused, None), Some("takes a table lock"));
+        for (sql, is_in_the_way) in [
+            ("LOCK job NOWAIT", true),
+            (
+                "LOCK TABLE a, ONLY job IN ACCESS EXCLUSIVE MODE NOWAIT",
+                true,
+            ),
+            ("LOCK TABLE job IN EXCLUSIVE MODE NOWAIT", false),
+            ("LOCK TABLE account NOWAIT", false),
+            ("SELECT * FROM job FOR UPDATE NOWAIT", false),
+        ] {
+            let mut refused = event("b", Statement::batch(sql));
+            let error = DbError::postgres("55P03", "could not obtain lock");
+            refused.outcome = Some(Outcome::Failed(error));
+            assert_eq!(effect(refused, None).is_some(), is_in_the_way, "{sql}");
+        }
     }
 
     #[test]

@@ -501,6 +501,8 @@ struct StepObject<'a> {
     sql: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     effect: Option<&'static str>,
+    #[serde(rename = "hidden", skip_serializing_if = "std::ops::Not::not")]
+    is_hidden: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     args: Option<Vec<serde_json::Value>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -528,8 +530,7 @@ pub fn steps(
     stacks: &BTreeMap<usize, CallStack>,
 ) -> String {
     let mut out = String::new();
-    let numbered = events.iter().enumerate();
-    for (index, event) in numbered.filter(|(_, event)| !event.is_hidden()) {
+    for (index, event) in events.iter().enumerate() {
         let object = step(
             case,
             schedule,
@@ -564,6 +565,7 @@ fn step<'a>(
         step: event.step.as_deref(),
         sql: statement.map(|s| s.text().to_string()),
         effect: statement.and_then(Statement::parse_effect),
+        is_hidden: event.is_hidden(),
         args: statement
             .filter(|s| !s.args.is_empty())
             .map(|s| s.args.iter().map(value).collect()),

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tokio_postgres::NoTls;
 
 const ROLE: &str = "--book-a-seat";
+const UPGRADE: &str = "--upgrade-a-lock";
 const FILE: &str = "out/schema-postgres-read-committed.schedule";
 const SCHEMA: &str = "CREATE TYPE class AS ENUM ('economy', 'business'); \
                       CREATE TABLE booking (seat int, class class DEFAULT 'economy', \
@@ -32,6 +33,14 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
             "prepared::a_refusal_names_its_step",
             a_refusal_names_its_step,
         ),
+        Trial::test(
+            "prepared::a_query_of_the_catalog_is_compared",
+            a_query_of_the_catalog_is_compared,
+        ),
+        Trial::test(
+            "prepared::a_blamed_parse_keeps_its_key",
+            a_blamed_parse_keeps_its_key,
+        ),
     ];
     let mark = |trial| needs_supervisor(needs(trial, Dialect::Postgres, installed));
     trials.map(mark).into()
@@ -39,19 +48,43 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
 
 /// Runs the program and exits, if the first argument asks for it.
 pub(crate) fn play_role() {
-    if env::args().nth(1).as_deref() == Some(ROLE) {
-        book().unwrap();
-        process::exit(0);
+    match env::args().nth(1).as_deref() {
+        Some(ROLE) => book().unwrap(),
+        Some(UPGRADE) => upgrade().unwrap(),
+        _ => return,
     }
+    process::exit(0);
+}
+
+async fn connect() -> Result<tokio_postgres::Client, tokio_postgres::Error> {
+    let url = env::var("DATABASE_URL").unwrap();
+    let (db, connection) = tokio_postgres::connect(&url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(db)
+}
+
+/// Locks a table on which a `Parse` has taken a weaker lock, so that two copies deadlock.
+#[tokio::main(flavor = "current_thread")]
+async fn upgrade() -> Result<(), tokio_postgres::Error> {
+    let db = connect().await?;
+    db.batch_execute("INSERT INTO booking (seat) VALUES (1)")
+        .await?;
+    db.batch_execute("BEGIN").await?;
+    let _query = db
+        .prepare("SELECT seat FROM booking WHERE seat = 12")
+        .await?;
+    db.batch_execute("LOCK TABLE booking").await?;
+    db.batch_execute("COMMIT").await
 }
 
 /// Books a seat under a lock that comes too late for the snapshot. The driver prepares each statement
 /// in a round trip of its own, and looks up the enum in the server's catalog.
 #[tokio::main(flavor = "current_thread")]
 async fn book() -> Result<(), tokio_postgres::Error> {
-    let url = env::var("DATABASE_URL").unwrap();
-    let (db, connection) = tokio_postgres::connect(&url, NoTls).await?;
-    tokio::spawn(connection);
+    let db = connect().await?;
+    // The text only resembles a relative time, so a replay must leave it as it is.
+    db.batch_execute("SELECT to_regclass('marker') IS NULL, 'restart+00:00:30'")
+        .await?;
     db.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         .await?;
     db.execute(LOCK, &[&1, &12]).await?;
@@ -115,7 +148,15 @@ fn a_refusal_names_its_step() -> Result<(), Failed> {
             .as_str()
             .is_some_and(|sql| sql.starts_with("/* Parse"))
     };
-    let parses = Vec::from_iter(objects.filter(is_parse));
+    let steps = Vec::from_iter(objects.filter(|object| object["type"] == "step"));
+    for (index, step) in steps.iter().enumerate() {
+        assert_eq!(step["index"], index, "{report}");
+    }
+    let (hidden, parses): (Vec<Value>, Vec<Value>) = steps
+        .into_iter()
+        .filter(is_parse)
+        .partition(|step| step["hidden"] == true);
+    assert!(!hidden.is_empty(), "{report}");
     assert_eq!(parses.len(), 2, "{report}");
     for parse in &parses {
         assert_eq!(parse["sql"], format!("/* Parse */ {LOCK}"));
@@ -134,5 +175,42 @@ fn a_refusal_names_its_step() -> Result<(), Failed> {
         refusal.contains("without them, step ") && refusal.contains(reason),
         "{refusal}"
     );
+    Ok(())
+}
+
+fn a_query_of_the_catalog_is_compared() -> Result<(), Failed> {
+    for (server, code) in [("--on=sim:postgres", 3), ("--on=postgres", 1)] {
+        let (directory, _) = check(&[server])?;
+        let path = directory.path().join(FILE);
+        let saved = fs::read_to_string(&path)?;
+        fs::write(
+            path,
+            saved.replace("jsonb)", "jsonb); CREATE TABLE marker (n int)"),
+        )?;
+        let text = rowlock(&directory, &["replay", FILE, "--on=postgres"], code)?;
+        assert!(text.contains("to_regclass('marker')"), "{text}");
+    }
+    Ok(())
+}
+
+fn a_blamed_parse_keeps_its_key() -> Result<(), Failed> {
+    let directory = TempDir::new()?;
+    fs::write(directory.path().join("schema.sql"), SCHEMA)?;
+    let program = env::current_exe()?.display().to_string();
+    let arguments = [
+        "run",
+        "--setup=schema.sql",
+        "--on=postgres",
+        "--baseline=accepted.txt",
+        "--update-baseline",
+        "--",
+        &program,
+        UPGRADE,
+    ];
+    rowlock(&directory, &arguments, 0)?;
+    let baseline = fs::read_to_string(directory.path().join("accepted.txt"))?;
+    // Rowlock 0.5.0 stores these signatures for the same requests.
+    let signatures = "| SELECT@70ab92 > statement@be7110";
+    assert!(baseline.contains(signatures), "{baseline}");
     Ok(())
 }

@@ -3,6 +3,7 @@
 use rowlock_embedded::internals::confirm::real_wait;
 use rowlock_model::Outcome;
 use rowlock_model::live::rough_duration_text;
+use rowlock_model::schedule::StatementKind;
 use rowlock_model::verdict::Violation;
 use rowlock_reports::replay::first_difference;
 use rowlock_scenarios::replay::{ReplaySource, replay};
@@ -66,8 +67,11 @@ fn difference_on_simulator(item: &ReplayItem<'_>, config: &ReplayOptions) -> Opt
 /// order of `violation`, if it has such queries.
 pub(crate) fn local_queries(violation: &Violation) -> Option<String> {
     let is_query = |at: &&usize| {
-        let outcome = violation.schedule.events.get(**at).map(|it| &it.outcome);
-        matches!(outcome, Some(Some(Outcome::Done(result))) if !result.columns.is_empty())
+        violation.schedule.events.get(**at).is_some_and(|event| {
+            // A `Fetch` can count as local, although it returns the rows of a user's table.
+            matches!(&event.statement, Some(sent) if sent.kind == StatementKind::Sql)
+                && matches!(&event.outcome, Some(Outcome::Done(result)) if !result.columns.is_empty())
+        })
     };
     let queries = violation
         .trace

@@ -11,6 +11,7 @@ use super::deadlines::{Pacer, Timeouts};
 use super::execute::{Effects, EventSource, Operation, PlannedEvent, StepEnd, format_outcome, ok};
 use super::recorded::as_recorded;
 use super::relative_times::{ReplayStart, has_relative_time};
+use super::server_facts::without_server_facts;
 use super::server_ids::IdMap;
 use super::session_table::{InFlight, Response, SessionConfig, SessionTable, Setup};
 use super::signals::{Signals, is_notification_wait, local_action};
@@ -377,16 +378,19 @@ impl FileSource<'_> {
         if lost {
             return StepVerdict::Same;
         }
-        let actual = if self.file.conditions.is_empty() {
+        let mut actual = if self.file.conditions.is_empty() {
             received.clone()
         } else {
             as_recorded(expected, &received)
         };
+        if let (Some(query), Outcome::Done(recorded), Outcome::Done(result)) =
+            (&event.statement, expected, &mut actual)
+            && self.file.is_local_query(number)
+        {
+            *result = without_server_facts(query, self.file.database, recorded, result);
+        }
         if outcomes_match(expected, &actual, &mut self.ids) {
             self.timestamps.record(event, &received);
-            return StepVerdict::Same;
-        }
-        if self.file.is_local_query(number) && matches!(actual, Outcome::Done(_)) {
             return StepVerdict::Same;
         }
         let expected_text = describe(expected, &actual);

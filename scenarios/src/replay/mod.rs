@@ -16,6 +16,7 @@ mod pinned_source;
 mod plans;
 mod recorded;
 mod relative_times;
+mod server_facts;
 mod server_ids;
 mod session_table;
 mod signals;

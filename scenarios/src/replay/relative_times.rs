@@ -1,7 +1,8 @@
 //! Turns the relative times of a saved order back into timestamps.
 //!
 //! The counterexample of a program has `start+00:00:30` in place of a timestamp that is 30 seconds
-//! after the start of the run. In a replay, that means 30 seconds after the start of the replay.
+//! after the start of the run. In a replay, that means 30 seconds after the start of the replay. The
+//! setup ends just before the start, so `setup+00:00:30` and `setup time` count from there too.
 
 use std::ops::Range;
 
@@ -9,13 +10,29 @@ use rowlock_model::schedule::Statement;
 use rowlock_model::value::civil;
 use rowlock_model::{Dialect, Value};
 
-const ORIGIN: &str = "start";
+/// The origins of relative times, each with its distance from the start in microseconds.
+const ORIGINS: [(&str, i64); 2] = [("start", 0), ("setup", SETUP_MICROS)];
+const SETUP_MICROS: i64 = -1;
+
+/// Stands for any time during the setup. These are ordinary words, so they count only as a whole
+/// value or a whole string constant.
+const SETUP_TIME: &str = "setup time";
 
 /// Finds the first relative time in `text`. Returns its bytes and its offset in microseconds.
 fn find(text: &str) -> Option<(Range<usize>, i64)> {
-    text.match_indices(ORIGIN).find_map(|(start, _)| {
-        let (length, micros) = offset(&text[start + ORIGIN.len()..])?;
-        Some((start..start + ORIGIN.len() + length, micros))
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    text.char_indices().find_map(|(start, _)| {
+        let (before, rest) = text.split_at(start);
+        if let Some(after) = rest.strip_prefix(SETUP_TIME) {
+            let is_quoted = before.ends_with('\'') && after.starts_with('\'');
+            let bytes = start..start + SETUP_TIME.len();
+            return (is_quoted || text == SETUP_TIME).then_some((bytes, SETUP_MICROS));
+        }
+        let (origin, distance) = ORIGINS.iter().find(|(name, _)| rest.starts_with(name))?;
+        let (length, micros) = offset(&rest[origin.len()..])?;
+        let end = start + origin.len() + length;
+        let is_whole = !before.ends_with(is_word) && !text[end..].starts_with(is_word);
+        is_whole.then_some((start..end, micros + distance))
     })
 }
 
@@ -44,8 +61,15 @@ pub(super) fn is_relative_time(value: &Value) -> bool {
 
 /// Returns whether the SQL or an argument of `statement` contains a relative time.
 pub(super) fn has_relative_time(statement: &Statement) -> bool {
-    let mut args = statement.args.iter();
-    find(&statement.text()).is_some() || args.any(|arg| find(&arg.to_string()).is_some())
+    find(&statement.text()).is_some() || statement.args.iter().any(contains_relative_time)
+}
+
+fn contains_relative_time(value: &Value) -> bool {
+    match value {
+        Value::Text(text) => find(text).is_some(),
+        Value::Array(items) => items.iter().any(contains_relative_time),
+        _ => false,
+    }
 }
 
 /// The time at which a replay has started, on the clock of its server.
@@ -103,6 +127,14 @@ mod tests {
             start.in_text("start+1 IN ('start+25:00:01.5', 'start-00:00:30')"),
             "start+1 IN ('1970-01-03 01:00:01.5+00', '1970-01-01 23:59:30+00')"
         );
+        assert_eq!(
+            start.in_text("('setup time', 'setup+00:00:01')"),
+            "('1970-01-01 23:59:59.999999+00', '1970-01-02 00:00:00.999999+00')"
+        );
+        for text in ["restart+00:00:30", "start+00:00:30s", "the setup time"] {
+            assert_eq!(start.in_text(text), text);
+        }
+        assert!(is_relative_time(&Value::text("setup time")));
         assert!(is_relative_time(&Value::text("start+00:00:00.000002")));
         assert!(!is_relative_time(&Value::text("at start+00:00:00")));
     }

@@ -24,7 +24,7 @@ use crate::source::{FileError, Source};
 pub const HEADER: &str = "rowlock schedule 1";
 
 /// The name of the `with` header that lists the events whose queries use no table, sequence or lock,
-/// counted from 1. A driver sends such queries to learn about the server, so a replay accepts any rows.
+/// counted from 1. In their results, a replay accepts other OIDs and other descriptions of the server.
 pub const LOCAL_QUERIES: &str = "local-queries";
 
 /// A schedule, with the database setup and process definitions needed to replay it.

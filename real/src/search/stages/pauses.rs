@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::extended::with_parsed_sql;
 use rowlock_model::observed::{WindowStart, statements_of};
 use rowlock_model::sql_text::{Statement, TransactionControl, Verb};
 use rowlock_oracle::windows::{Pause, Symptoms, may_be_check, windows};
@@ -200,7 +201,7 @@ impl PausedRuns {
             let paused = PausedRun {
                 has_written: own.any(|step| writes_data(runner, options, run, step)),
                 counterexample: counterexample.cloned(),
-                sent: statements_of(&run.events, &first.label),
+                sent: statements_of(&with_parsed_sql(&run.events), &first.label),
             };
             group.runs.insert(switch, paused);
             return;
@@ -213,7 +214,7 @@ impl PausedRuns {
         }
         let last = &processes[order[order.len() - 1].0];
         let group = self.groups.entry(Arc::clone(&last.group)).or_default();
-        group.sent_if_last = Some(statements_of(&run.events, &last.label));
+        group.sent_if_last = Some(statements_of(&with_parsed_sql(&run.events), &last.label));
     }
 
     /// Returns whether a process checks and acts, and then checks and acts again.

@@ -6,6 +6,7 @@ use rowlock_engine::trace::{
     ScanPredicate, ScanVisibility, TraceEvent, TracedScan, is_same_version,
 };
 use rowlock_model::cause::Fact;
+use rowlock_model::extended::with_parsed_sql;
 use rowlock_model::observed::{Access, Observed, ObservedInput, RowChange};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Row, Value};
@@ -20,6 +21,13 @@ use crate::state::history::History;
 /// fills in the cause, the statements to blame and the relevant events. The violation must already
 /// have a trace that lists the labels of its sessions; without a trace, it only gets the story of its job.
 pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
+    let spelled_out = with_parsed_sql(&violation.schedule.events);
+    let recorded = std::mem::replace(&mut violation.schedule.events, spelled_out);
+    explain(violation, observed);
+    violation.schedule.events = recorded;
+}
+
+fn explain(violation: &mut Violation, observed: &Observed) {
     story::add_observed(violation, observed);
     let known_cause = story::cause(violation);
     let (Some(trace), events) = (&mut violation.trace, &violation.schedule.events) else {
