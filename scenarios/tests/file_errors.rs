@@ -469,13 +469,13 @@ fn schedule_errors() {
     let table = [
         (
             "schedule 1",
-            "schedule 2",
-            "x:1:1: this schedule is from a later version of Rowlock: its format has version 2, and this Rowlock reads only up to version 1\n    help: upgrade Rowlock to read it",
+            "schedule 3",
+            "x:1:1: this schedule is from a later version of Rowlock: its format has version 3, and this Rowlock reads only up to version 2\n    help: upgrade Rowlock to read it",
         ),
         (
             "rowlock schedule 1",
             "hello",
-            "x:1:1: expected `rowlock schedule 1` on the first line",
+            "x:1:1: expected `rowlock schedule 1` or `rowlock schedule 2` on the first line",
         ),
         (
             "database: postgres",

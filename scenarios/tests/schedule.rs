@@ -356,6 +356,26 @@ fn names_that_scenarios_reject_are_rejected() {
 }
 
 #[test]
+fn only_a_file_that_needs_version_2_has_it() {
+    for (header, line, version) in [
+        ("", "", 1),
+        ("with seed: 1\n", "", 1),
+        ("with local-queries: 1\n", "", 2),
+        ("", "  types 23\n", 2),
+        ("", "  no sync\n", 2),
+        ("", "  takes snapshot\n", 2),
+        ("", "  takes lock\n", 2),
+    ] {
+        let text = format!(
+            "rowlock schedule {version}\ndatabase: postgres\nisolation: read committed\n\
+             process a\n{header}\nevents\na #0: /* Parse */ SELECT $1\n{line}"
+        );
+        let file = ScheduleFile::parse(Source::new("x", text.clone())).unwrap();
+        assert_eq!(file.to_string().lines().next(), text.lines().next());
+    }
+}
+
+#[test]
 fn a_bound_that_is_not_written_leaves_no_empty_header() {
     let text = "rowlock schedule 1\ndatabase: postgres\nisolation: read committed\n\nevents\n";
     let mut file = ScheduleFile::parse(Source::new("x", text)).unwrap();

@@ -237,7 +237,7 @@ def test_a_scan_keeps_its_report_and_uses_its_settings_and_baseline(project, mon
 
 
 # Each file also gets something that this release does not know, which must not be reported instead.
-LATER_SCHEDULE = ("rowlock schedule 1\n", "rowlock schedule 2\nnew header\n")
+LATER_SCHEDULE = ("rowlock schedule 1\n", "rowlock schedule 3\nnew header\n")
 LATER_SCENARIO = ("title =", "version = 2\nnew-key = 1\nheading =")
 LATER_BASELINE = ("rowlock baseline 2\n", "rowlock baseline 3\nnew entry\n")
 LATER_REPORT = ('"schema":2,"type"', '"schema":3,"sort"')

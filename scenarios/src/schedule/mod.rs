@@ -20,8 +20,8 @@ use crate::format::LaterVersion;
 use crate::scenario::is_label;
 use crate::source::{FileError, Source};
 
-/// The first line of a schedule file.
-pub const HEADER: &str = "rowlock schedule 1";
+/// The first line of a schedule file, up to the version of its format.
+const HEADER: &str = "rowlock schedule ";
 
 /// The name of the `with` header that lists the events whose queries use no table, sequence or lock,
 /// counted from 1. In their results, a replay accepts other OIDs and other descriptions of the server.

@@ -13,11 +13,11 @@ use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Outcome, QueryResult, Value};
 
 use super::literal::{self, is_unprintable, quote, word};
-use super::{HEADER, ID_HEADERS, ScheduleFile, verb};
+use super::{HEADER, ID_HEADERS, LOCAL_QUERIES, ScheduleFile, verb};
 
 impl fmt::Display for ScheduleFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{HEADER}")?;
+        writeln!(f, "{HEADER}{}", format_version(self))?;
         let headers = [
             ("title", &self.title),
             ("scenario", &self.scenario),
@@ -164,7 +164,9 @@ impl ScheduleFile {
         writeln!(f, "{line}")?;
         if let Some(statement) = &event.statement {
             args(f, statement)?;
-            write_extended(f, statement)?;
+            for line in extended_lines(statement) {
+                writeln!(f, "  {line}")?;
+            }
         }
         match &event.outcome {
             Some(outcome) => write_outcome(f, outcome, event.statement.as_ref()),
@@ -312,23 +314,37 @@ fn args(f: &mut fmt::Formatter<'_>, statement: &Statement) -> fmt::Result {
     }
 }
 
-fn write_extended(f: &mut fmt::Formatter<'_>, statement: &Statement) -> fmt::Result {
+/// Returns the lines that describe a step of the extended query protocol.
+fn extended_lines(statement: &Statement) -> Vec<String> {
+    let mut lines = Vec::new();
     let Some(extended) = &statement.extended else {
-        return Ok(());
+        return lines;
     };
     if !extended.parameter_types.is_empty() {
         let types = Vec::from_iter(extended.parameter_types.iter().map(u32::to_string));
-        writeln!(f, "  types {}", types.join(", "))?;
+        lines.push(format!("types {}", types.join(", ")));
     }
     let flags = [
         (extended.omits_sync, "no sync"),
         (extended.takes_snapshot, "takes snapshot"),
         (extended.takes_lock, "takes lock"),
     ];
-    for (_, line) in flags.iter().filter(|(is_set, _)| *is_set) {
-        writeln!(f, "  {line}")?;
+    let set = flags.iter().filter(|(is_set, _)| *is_set);
+    lines.extend(set.map(|(_, line)| (*line).to_owned()));
+    lines
+}
+
+/// Returns the earliest version of the format that can express `file`, so that as many releases as
+/// possible can read it.
+fn format_version(file: &ScheduleFile) -> u32 {
+    let events = file.schedule.events.iter();
+    let mut statements = events.flat_map(|event| &event.statement);
+    let is_extended = statements.any(|statement| !extended_lines(statement).is_empty());
+    if is_extended || file.condition(LOCAL_QUERIES).is_some() {
+        2
+    } else {
+        1
     }
-    Ok(())
 }
 
 fn write_outcome(
