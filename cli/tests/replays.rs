@@ -195,3 +195,49 @@ fn an_order_of_a_real_server_survives_a_setting_and_further_faults() {
         assert_reports(&failed.replay(&[], &changed), 1, &[REPEATED]);
     }
 }
+
+#[test]
+fn a_crash_keeps_its_place_after_an_added_read() {
+    let options = &[
+        "--count=1",
+        "--faults=crash",
+        "--at-end=SELECT n FROM counter WHERE n = 1",
+    ];
+    let writes = "UPDATE counter SET n = 1; UPDATE counter SET n = 2";
+    let failed = Failed::check(options, writes);
+    let changed = format!("SELECT 1; {writes}");
+    assert_reports(&failed.replay(&[], &changed), 1, &["its run fails too"]);
+    let fixed = format!("BEGIN; {writes}; COMMIT");
+    assert_reports(&failed.replay(&[], &fixed), 3, &["expected after a fix"]);
+}
+
+#[test]
+fn a_run_is_finished_after_its_saved_steps() {
+    let failed = Failed::check(
+        &[
+            "--faults=none",
+            "--at-end=SELECT n FROM counter WHERE n <> 2",
+        ],
+        LOST_UPDATE,
+    );
+    for changed in [
+        LOST_UPDATE.replace("BEGIN", "BEGIN; SELECT 1"),
+        format!("{LOST_UPDATE}; SELECT 1"),
+    ] {
+        assert_reports(&failed.replay(&[], &changed), 1, &["violated"]);
+    }
+}
+
+#[test]
+fn the_reason_names_another_violated_property() {
+    let mut failed = Failed::check(
+        &["--at-end=SELECT n FROM counter WHERE n <> 2"],
+        LOST_UPDATE,
+    );
+    failed.options = &["--format=json", "--never=SELECT n FROM counter WHERE n = 1"];
+    let (_, text) = failed.replay(&[], LOST_UPDATE);
+    assert!(
+        text.contains("the replay violates `") && !text.contains("still fails"),
+        "{text}"
+    );
+}

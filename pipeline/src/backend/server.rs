@@ -276,7 +276,8 @@ impl<'a> Server<'a> {
         {
             self.wakeups = *wakeups;
             self.searched.case.bounds = saved.narrow(&self.searched.case.bounds);
-            self.searched.case.bounds.delays = *delays;
+            let bounds = &mut self.searched.case.bounds;
+            bounds.delays = delays.map(|delays| saved.delays_within(delays, bounds));
             let saved_events = &saved.file.schedule.events;
             let (mut result, events) = self.on_proxy(interrupt, |proxy, options| {
                 proxy.follow(&options, moves, saved_events)

@@ -300,7 +300,13 @@ impl SavedOrder {
             (Verdict::Unsupported(_), ..) => return,
             (Verdict::Violated(now) | Verdict::Review(now), departure, _) => {
                 let then = &self.file.property;
+                let mut reason = "the saved order still fails".to_owned();
                 if redact::mask(now.property.name()) != redact::mask(then) {
+                    reason = format!(
+                        "the replay violates `{}`, whereas the saved order has violated `{}`",
+                        redact::mask(now.property.name()),
+                        redact::mask(then)
+                    );
                     found.notes.push(Note::hint(format!(
                         "this is another failure than the saved one, which violated `{then}`"
                     )));
@@ -309,13 +315,13 @@ impl SavedOrder {
                     || "only the saved order was run".to_owned(),
                     |text| format!("the replay {text}, but its run fails too"),
                 );
-                self.keep_result(OrderResult::Reproduced, "the saved order still fails");
+                self.keep_result(OrderResult::Reproduced, &reason);
                 return found.notes.push(Note::hint(text));
             }
             (_, departure, Some(kind)) if has_ended => (
                 OrderResult::Inapplicable(Obstacle::FaultMissed),
                 format!(
-                    "the saved order has {}, which has not struck in the replay{}; that run says \
+                    "the saved order has {}, which has not struck at its place in the replay{}; that run says \
                      nothing about the bug, so run the whole check",
                     kind.with_article(),
                     departure.map_or(String::new(), |text| format!(" (it {text})"))

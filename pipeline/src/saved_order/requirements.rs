@@ -4,7 +4,7 @@ use std::mem::discriminant;
 
 use rowlock_episodes::programs::likeness;
 use rowlock_model::fault::FaultKind;
-use rowlock_model::schedule::Choice;
+use rowlock_model::schedule::{Choice, ProcessId};
 use rowlock_model::scope::duration_text;
 
 use super::{Conditions, Finder, SavedOrder, condition, text_of};
@@ -40,17 +40,42 @@ pub(super) fn are_same_processes(then: &str, now: &str) -> bool {
         })
 }
 
-/// Returns whether some process could have taken its next step before an advance of the clock that these events follow.
-fn has_paused_process(later: &[Event]) -> bool {
+/// Returns the processes that could have taken their next step before an advance of the clock that these events follow.
+fn paused_processes(later: &[Event]) -> Vec<ProcessId> {
     let mut seen = Vec::new();
-    later.iter().any(|event| {
-        let process = likeness::process_in(event.choice);
-        let is_next = !seen.contains(&process);
-        if is_next {
-            seen.push(process);
-        }
-        is_next && likeness::is_ready_step(event)
-    })
+    let paused = later.iter().filter_map(|event| {
+        let process = likeness::process_in(event.choice).filter(|it| !seen.contains(it))?;
+        seen.push(process);
+        likeness::is_ready_step(event).then_some(process)
+    });
+    paused.collect()
+}
+
+/// Returns the processes that the fault at this index of the `events` strikes.
+fn victims(events: &[Event], at: usize) -> Vec<ProcessId> {
+    let fault = &events[at];
+    if matches!(fault.choice, Choice::Advance(_)) {
+        return paused_processes(&events[at..]);
+    }
+    // A kill names only a session, whose other events name its process.
+    let mut own = events[..=at].iter().filter(|it| it.actor == fault.actor);
+    Vec::from_iter(own.find_map(|it| likeness::process_in(it.choice)))
+}
+
+/// Returns whether `process` has come as far in the `actual` events as in the `saved` ones. It must have repeated
+/// its saved steps, and may have taken further ones before the last of them.
+fn has_come_as_far(process: ProcessId, saved: &[Event], actual: &[Event]) -> bool {
+    let is_step = |event: &&Event| {
+        matches!(event.choice, Choice::Step(own, _) if own == process)
+            && !likeness::is_incidental_step(event)
+    };
+    let mut saved = saved.iter().filter(is_step).rev();
+    let mut actual = actual.iter().filter(is_step).rev();
+    saved.next().is_none_or(|then| {
+        actual
+            .next()
+            .is_some_and(|now| likeness::are_alike(then, now))
+    }) && saved.all(|then| actual.any(|now| likeness::are_alike(then, now)))
 }
 
 impl SavedOrder {
@@ -82,6 +107,10 @@ impl SavedOrder {
                 FaultKind::Crash => bounds.crashes,
                 FaultKind::Drop => bounds.drops,
                 FaultKind::Kill => bounds.kills,
+                // On the simulator, one delay can consist of several advances of the clock.
+                FaultKind::Delay if matches!(self.finder, Finder::Server { .. }) => {
+                    self.delays_within(u32::MAX, bounds)
+                }
                 _ => u32::MAX,
             };
             !bounds.faults().contains(kind) || count > limit as usize
@@ -118,7 +147,7 @@ impl SavedOrder {
                 Choice::Crash(_) => FaultKind::Crash,
                 Choice::LoseConnection(..) => FaultKind::Drop,
                 Choice::Kill(_) => FaultKind::Kill,
-                Choice::Advance(_) if may_pause && has_paused_process(&events[at..]) => {
+                Choice::Advance(_) if may_pause && !paused_processes(&events[at..]).is_empty() => {
                     FaultKind::Delay
                 }
                 _ => return None,
@@ -127,13 +156,20 @@ impl SavedOrder {
         })
     }
 
-    /// Returns the first fault in the order of a search that has not struck in the run of these `events`.
+    /// Returns the first fault in the order of a search that has not struck at its place in the run of these `events`.
     pub(crate) fn missed_fault(&self, events: &[Event]) -> Option<FaultKind> {
         let saved = &self.file.schedule.events;
         let (_, kind) = self.fault_events().find(|(at, _)| {
-            let is_such =
-                |it: &&Event| discriminant(&it.choice) == discriminant(&saved[*at].choice);
-            events.iter().filter(is_such).count() < saved[..=*at].iter().filter(is_such).count()
+            let fault = &saved[*at];
+            let is_such = |it: &Event| discriminant(&it.choice) == discriminant(&fault.choice);
+            let earlier = saved[..*at].iter().filter(|it| is_such(it)).count();
+            let mut struck = events.iter().enumerate().filter(|(_, it)| is_such(it));
+            struck.nth(earlier).is_none_or(|(now, event)| {
+                let is_in_place = |process| has_come_as_far(process, &saved[..*at], &events[..now]);
+                let is_loss = matches!(fault.choice, Choice::LoseConnection(..));
+                (is_loss && !likeness::are_alike(fault, event))
+                    || !victims(saved, *at).into_iter().all(is_in_place)
+            })
         })?;
         Some(kind)
     }

@@ -155,3 +155,38 @@ fn a_replay_without_its_fault_is_not_taken_for_a_fix() {
         );
     }
 }
+
+#[test]
+fn a_fault_counts_only_after_the_saved_steps_of_its_process() {
+    let saved = order(&format!("{FILE}a #1: UPDATE t SET n = 1\na crash\n"));
+    for (events, has_struck) in [
+        ("a #1: update t set n = 2\na crash\n", true),
+        ("a #1: SELECT 1\na #2: UPDATE t SET n = 1\na crash\n", true),
+        ("a #1: UPDATE t SET n = 1\nb #1: COMMIT\na crash\n", true),
+        ("a #1: SELECT 1\na crash\n", false),
+        ("a #1: UPDATE t SET n = 1\na #2: COMMIT\na crash\n", false),
+        ("a crash\n", false),
+    ] {
+        let events = order(&format!("{FILE}{events}")).file.schedule.events;
+        assert_eq!(
+            saved.missed_fault(&events).is_none(),
+            has_struck,
+            "{events:?}"
+        );
+    }
+}
+
+#[test]
+fn a_check_must_allow_as_many_delays_as_the_moves_have() {
+    let mut saved = order(&FILE.replace("delay,crash", "delay=3"));
+    let moves = "stops=0 late-starts=false parses=false\n0 delay 5 ms\n0 delay 5 ms";
+    saved.finder = Finder::Server {
+        wakeups: None,
+        delays: Some(3),
+        moves: moves.parse().unwrap(),
+    };
+    for (faults, is_allowed) in [("delay=1", false), ("delay=2", true), ("delay=3", true)] {
+        let obstacle = saved.forbidden_fault(&saved.allowed.with_faults(faults).unwrap());
+        assert_eq!(obstacle.is_none(), is_allowed, "{faults}");
+    }
+}

@@ -12,6 +12,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Event;
 
 use super::saved_episodes::SavedEpisodes;
@@ -34,6 +35,8 @@ pub(super) struct Trial {
     pub(super) trail: Trail,
     /// The places of its rules that the workers have reached.
     pub(super) reached: BTreeSet<Place>,
+    /// The number of steps that the run had taken when its last fault struck.
+    pub(super) last_fault: usize,
 }
 
 impl Trial {
@@ -48,6 +51,12 @@ impl Trial {
             .count();
         let next = own.get(count).map_or(self.events.len(), |(at, _)| *at);
         (count, next)
+    }
+
+    /// Returns whether the run has followed the `saved` events beyond its last fault, or to their end.
+    pub(super) fn agrees_at_faults(&self, saved: &[Event]) -> bool {
+        let (count, departure) = self.agreement(saved);
+        count == saved.len() || departure > self.last_fault
     }
 
     /// Returns the triggers of `plan` that wait for a statement or an event in vain. A fault that follows
@@ -71,6 +80,16 @@ impl Variant {
             episodes: episodes.clone(),
             added_sites: BTreeSet::new(),
         }
+    }
+
+    /// Returns the kind of the first fault that has another trigger than in the `saved` episodes.
+    pub(super) fn moved_fault(&self, saved: &SavedEpisodes) -> Option<FaultKind> {
+        let now = self.episodes.plans.iter().flat_map(|plan| &plan.rules);
+        let then = saved.plans.iter().flat_map(|plan| &plan.rules);
+        let mut moved = now
+            .zip(then)
+            .filter(|(now, then)| now.trigger != then.trigger);
+        moved.find_map(|(rule, _)| Some(rule.fault()?.kind()))
     }
 
     /// Returns the variants with one more repair, from the most likely to the least. The `trial` of this one has
@@ -117,6 +136,54 @@ impl Variant {
         }
         let is_valid = plans.iter().all(|plan| plan.validate().is_ok());
         is_valid.then_some(variant)
+    }
+}
+
+/// What has become of the saved faults in a run, from the worst to the best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Placement {
+    /// A fault has not struck.
+    Missed,
+    /// All faults have struck, but one of this kind at another point of the order.
+    Moved(FaultKind),
+    /// All faults have struck where they were saved.
+    Kept,
+}
+
+/// How near a run without a violation has come to the saved one. A greater value is nearer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Merit {
+    pub(super) placement: Placement,
+    pub(super) has_passed: bool,
+    /// The number of saved events that the run has repeated.
+    pub(super) repeated: usize,
+}
+
+impl Merit {
+    /// Returns whether the run has passed after all its faults, and after all of this many saved `events`.
+    pub(super) fn is_faithful(self, events: usize) -> bool {
+        self.placement == Placement::Kept && self.has_passed && self.repeated == events
+    }
+
+    /// Returns why a replay whose best run has this merit says nothing about an order with this many `events`,
+    /// although that run has passed.
+    pub(super) fn doubt(self, events: usize, has_untried_repairs: bool) -> Option<String> {
+        let is_cut_short = has_untried_repairs && !self.is_faithful(events);
+        let untried = "not every way to adapt the order was tried";
+        match self.placement {
+            Placement::Moved(kind) => Some(format!(
+                "the place of {} is gone, so that fault was moved to other places, where it has caused no violation{}",
+                kind.with_article(),
+                if is_cut_short {
+                    format!(", and {untried}")
+                } else {
+                    String::new()
+                }
+            )),
+            _ => {
+                is_cut_short.then(|| format!("the programs have taken other steps, and {untried}"))
+            }
+        }
     }
 }
 
@@ -203,6 +270,42 @@ mod tests {
         assert_eq!(repairs(&crash_after(99), &trial, &saved), moved);
         trial.reached.insert(place(0, PlaceKind::Write));
         assert_eq!(repairs(&crash_after(0), &trial, &saved), []);
+    }
+
+    #[test]
+    fn a_moved_fault_is_in_its_place_only_if_the_run_agrees_beyond_it() {
+        let saved = crash_after(99).episodes;
+        assert_eq!(crash_after(99).moved_fault(&saved), None);
+        assert_eq!(crash_after(0).moved_fault(&saved), Some(FaultKind::Crash));
+        let mut trial = trial(&["UPDATE", "DELETE", "SELECT"].map(|sql| (sql, PlaceKind::Write)));
+        let order = ["UPDATE", "DELETE", "COMMIT"].map(|sql| step(0, sql));
+        for (last_fault, expected) in [(1, true), (2, false), (3, false)] {
+            trial.last_fault = last_fault;
+            assert_eq!(trial.agrees_at_faults(&order), expected, "{last_fault}");
+        }
+        assert!(trial.agrees_at_faults(&order[..2]));
+    }
+
+    #[test]
+    fn a_pass_counts_only_with_its_faults_in_place_and_no_repair_left_to_try() {
+        let passed = |placement, repeated| Merit {
+            placement,
+            has_passed: true,
+            repeated,
+        };
+        let moved = passed(Placement::Moved(FaultKind::Crash), 4);
+        for has_untried in [false, true] {
+            assert!(moved.doubt(5, has_untried).unwrap().contains("was moved"));
+            assert_eq!(passed(Placement::Kept, 5).doubt(5, has_untried), None);
+            let departed = passed(Placement::Kept, 4).doubt(5, has_untried);
+            assert_eq!(departed.is_some(), has_untried);
+        }
+        let undecided = Merit {
+            has_passed: false,
+            ..passed(Placement::Kept, 0)
+        };
+        assert!(passed(Placement::Missed, 5) < moved && moved < undecided);
+        assert!(undecided < passed(Placement::Kept, 0));
     }
 
     #[test]

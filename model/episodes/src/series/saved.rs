@@ -14,7 +14,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Event;
 use rowlock_model::work;
 
-use super::adaptation::{Repairs, Trial, Variant};
+use super::adaptation::{Merit, Placement, Repairs, Trial, Variant};
 use super::examples::{Example, Illustration};
 use super::saved_episodes::SavedEpisodes;
 use super::state::{Extent, Failure, Halt, Series, SeriesRun};
@@ -25,7 +25,7 @@ use crate::plan::{Fault, Plan, Rule};
 use crate::testbed::Error;
 use crate::time::FINAL_SETTLING;
 
-/// The greatest number of repairs that one replay tries. A replay that reaches it has the result of its best run.
+/// The greatest number of repairs that one replay tries. A replay that needs more is inconclusive.
 const REPAIRS_MAX: usize = 16;
 
 /// The run that has repeated saved episodes.
@@ -161,12 +161,7 @@ impl SeriesRun<'_> {
                 return inconclusive("it is for programs that exit, and these do not");
             }
         }
-        let judgment = self.rerun_adapted(saved, order, replayed)?;
-        let has_passed = matches!(judgment, Judgment::Passed);
-        match self.resolve(judgment) {
-            Ok(()) if !has_passed => {
-                inconclusive("a job is handled twice, but possibly only because timers fire late")
-            }
+        match self.rerun_adapted(saved, order, replayed) {
             Err(Halt::Failed(mut failure)) => {
                 if self.has_limited_attempts(&failure, handler)? {
                     return inconclusive(
@@ -186,72 +181,94 @@ impl SeriesRun<'_> {
         }
     }
 
+    /// Like [`resolve`](Self::resolve), but a finding that a control excuses is no pass.
+    fn resolve_saved(&mut self, judgment: Judgment) -> Result<(), Halt> {
+        let has_passed = matches!(judgment, Judgment::Passed);
+        self.resolve(judgment)?;
+        if has_passed {
+            return Ok(());
+        }
+        let reason = "a job is handled twice, but possibly only because timers fire late";
+        Err(Halt::Stopped(reason.to_owned()))
+    }
+
     /// Runs the `saved` episodes, and then their repairs, until a run fails or has followed the saved `order` with all
-    /// its faults. Otherwise the run that has come nearest to that counts. Returns the judgment of the run that counts,
-    /// which is the current one unless it has passed.
+    /// its faults. Otherwise the run that has come nearest to that counts.
     fn rerun_adapted(
         &mut self,
         saved: &SavedEpisodes,
         order: Option<&[Event]>,
         replayed: &mut Replayed,
-    ) -> Result<Judgment, Halt> {
-        let mut variant = Variant::new(saved);
+    ) -> Result<(), Halt> {
+        let events = order.unwrap_or_default();
         let mut repairs = Repairs::default();
-        let mut best = (None, variant.clone());
+        let mut next = Some(Variant::new(saved));
+        let mut best: Option<(Merit, Variant)> = None;
         for repairs_left in (0..=REPAIRS_MAX).rev() {
+            let Some(variant) = next.take() else { break };
             self.runner.added_sites = order.map(|_| variant.added_sites.clone());
-            if self.accounts_for_failure(&variant.episodes)? {
-                replayed.events = self.runner.testbed.events()?;
-                replayed.missed_fault = None;
-                return Ok(Judgment::Passed);
+            let moved_fault = variant.moved_fault(saved);
+            let is_accounted = self.accounts_for_failure(&variant.episodes)?;
+            let (mut judgment, mut missed_fault) = (Judgment::Passed, None);
+            if !is_accounted {
+                self.judge.tally.counts.episodes = saved.found_in;
+                judgment = self.rerun_saved(&variant.episodes)?;
+                missed_fault = saved.missed_fault(self.judge.summary());
             }
-            self.judge.tally.counts.episodes = saved.found_in;
-            let judgment = self.rerun_saved(&variant.episodes)?;
-            let missed_fault = saved.missed_fault(self.judge.summary());
-            let mut trial = self.trial();
             let has_passed = matches!(judgment, Judgment::Passed);
-            let mut plans = variant.episodes.plans.iter();
-            let is_final = match judgment {
-                Judgment::Passed => false,
-                Judgment::Violated(_) | Judgment::NeedsControl(..) => true,
-                Judgment::Unknown(_) => {
-                    order.is_none()
-                        || work::is_exhausted()
-                        || plans.all(|plan| trial.unmet_triggers(plan).is_empty())
+            let is_last = order.is_none() || work::is_exhausted();
+            let has_finding =
+                matches!(judgment, Judgment::Violated(_) | Judgment::NeedsControl(..));
+            if has_finding || (is_last && !has_passed) {
+                let result = self.resolve_saved(judgment);
+                if is_last || matches!(result, Err(Halt::Failed(_) | Halt::Error(_))) {
+                    replayed.missed_fault = missed_fault;
+                    return result;
                 }
-            };
-            if is_final {
-                replayed.missed_fault = missed_fault;
-                return Ok(judgment);
+                // The control has replaced the run from which the next repairs are derived.
+                self.runner.testbed.forget();
+                self.rerun_saved(&variant.episodes)?;
             }
+            let mut trial = self.trial();
             trial.events = self.runner.testbed.events()?;
-            let events = order.unwrap_or_default();
-            let (repeated, _) = trial.agreement(events);
-            if order.is_some() {
+            let merit = Merit {
+                placement: match (missed_fault, moved_fault) {
+                    (Some(_), _) => Placement::Missed,
+                    (_, Some(kind)) if !trial.agrees_at_faults(events) => Placement::Moved(kind),
+                    _ => Placement::Kept,
+                },
+                has_passed,
+                repeated: trial.agreement(events).0,
+            };
+            let is_settled = merit.is_faithful(events.len())
+                || (is_accounted && merit.placement == Placement::Kept);
+            if order.is_some() && !is_settled {
                 repairs.add(&variant, &trial, events);
+                next = repairs.take_best();
             }
-            let merit = Some((has_passed, missed_fault.is_none(), repeated));
-            if merit > best.0 {
-                best = (merit, variant);
+            if best.as_ref().is_none_or(|(other, _)| merit > *other) {
+                best = Some((merit, variant));
                 *replayed = Replayed {
                     events: trial.events,
                     missed_fault,
                 };
             }
-            let is_faithful = merit == Some((true, true, events.len()));
-            match repairs.take_best() {
-                Some(next) if !is_faithful && repairs_left > 0 => variant = next,
-                _ => break,
+            if next.is_none() || repairs_left == 0 || is_last {
+                break;
             }
             self.runner.testbed.forget();
         }
-        if let (Some((true, ..)), _) = best {
-            return Ok(Judgment::Passed);
+        let Some((merit, variant)) = best else {
+            return Ok(());
+        };
+        if !merit.has_passed {
+            self.runner.testbed.forget();
+            self.runner.added_sites = Some(variant.added_sites);
+            let judgment = self.rerun_saved(&variant.episodes)?;
+            self.resolve_saved(judgment)?;
         }
-        let (_, variant) = best;
-        self.runner.testbed.forget();
-        self.runner.added_sites = Some(variant.added_sites);
-        Ok(self.rerun_saved(&variant.episodes)?)
+        let doubt = merit.doubt(events.len(), next.is_some());
+        doubt.map_or(Ok(()), |reason| Err(Halt::Stopped(reason)))
     }
 
     /// Returns what the current run has shown, without its events.
@@ -261,7 +278,10 @@ impl SeriesRun<'_> {
             Record::Reached { place, .. } => Some(place),
             _ => None,
         });
+        let mut entries = self.judge.history().entries().iter();
+        let fault = entries.rfind(|entry| matches!(entry.record, Record::FaultBegan { .. }));
         Trial {
+            last_fault: fault.map_or(0, |entry| entry.steps),
             events: Vec::new(),
             trail: self.runner.trail(),
             reached: reached.collect(),

@@ -20,10 +20,28 @@ use crate::state::trie::{Action, Pending};
 /// The greatest number of added steps between two saved ones. A program may send pings forever.
 const ADDED_STEPS_MAX: usize = 64;
 
+/// What a statement is taken for if it is neither incidental nor like the next saved step of its process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unlike {
+    /// The program has gained it, and the saved step is still to come.
+    Added,
+    /// The program sends it instead of the saved step.
+    Replacement,
+}
+
+/// The events of a run that follows a saved order.
+struct Route {
+    events: Vec<Event>,
+    /// The number of events that the saved order has chosen. The others are in the default order.
+    followed: usize,
+    /// Whether no process can continue after the last event.
+    is_complete: bool,
+}
+
 impl Explorer {
     /// Follows `saved` for as long as the processes and the bounds permit, with at most `delays`
-    /// delays. Returns the result and the events that have run. Without a violation, the verdict is
-    /// `incomplete`.
+    /// delays, and then finishes the run in the default order. Returns the result and the events
+    /// before that default order. Without a violation, the verdict is `incomplete`.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -37,23 +55,16 @@ impl Explorer {
         let found = self.run_limited(|run, _| {
             run.switch_plans(&saved.plans);
             run.global.set_preemptions(run.bounds.preemptions);
-            let permitted = Schedule {
-                events: run.permitted_events(saved, delays)?,
-                plans: saved.plans.clone(),
-            };
-            let verdict = match run
-                .global
-                .replay_schedule(&mut run.checks, &permitted, None)
+            let mut verdict;
+            (verdict, events) = run.follow_once(saved, delays, Unlike::Added)?;
+            if verdict.violation().is_none()
+                && likeness::departure(&saved.events, &events).is_some()
             {
-                Ok(mut replayed) => {
-                    events.clone_from(&replayed.schedule.events);
-                    replayed.schedule.plans.clone_from(&saved.plans);
-                    let unproven = Verdict::Incomplete(IncompleteReason::OneSchedule);
-                    replayed.into_violation().map_or(unproven, Verdict::from)
+                let other = run.follow_once(saved, delays, Unlike::Replacement)?;
+                if other.0.violation().is_some() {
+                    (verdict, events) = other;
                 }
-                Err(ExploreError::Unsupported(what)) => Verdict::Unsupported(Box::new(what)),
-                Err(error) => return Err(error),
-            };
+            }
             let mut found = run.exploration(verdict, run.counts());
             run.explain_delays(&mut found);
             Ok(found)
@@ -63,12 +74,65 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// Returns the events that repeat `saved`, up to the first one that is not permitted.
-    fn permitted_events(
+    /// Runs and judges one [route](Self::route). Returns its verdict and the events that `saved` has chosen.
+    fn follow_once(
         &mut self,
         saved: &Schedule,
         delays: u32,
-    ) -> Result<Vec<Event>, ExploreError> {
+        unlike: Unlike,
+    ) -> Result<(Verdict, Vec<Event>), ExploreError> {
+        let route = self.route(saved, delays, unlike)?;
+        let schedule = Schedule {
+            events: route.events,
+            plans: saved.plans.clone(),
+        };
+        let mut replayed = match self
+            .global
+            .replay_schedule(&mut self.checks, &schedule, None)
+        {
+            Ok(replayed) => replayed,
+            Err(ExploreError::Unsupported(what)) => {
+                return Ok((Verdict::Unsupported(Box::new(what)), Vec::new()));
+            }
+            Err(error) => return Err(error),
+        };
+        let mut events = replayed.schedule.events.clone();
+        events.truncate(route.followed);
+        replayed.schedule.plans.clone_from(&saved.plans);
+        let verdict = match replayed.into_violation() {
+            Some(violation) => Verdict::from(violation),
+            None if route.is_complete || likeness::departure(&saved.events, &events).is_none() => {
+                Verdict::Incomplete(IncompleteReason::OneSchedule)
+            }
+            None => Verdict::stopped("the programs have taken other steps, and have not finished"),
+        };
+        Ok((verdict, events))
+    }
+
+    /// Runs the processes to their end in the default order, and appends those steps to `events`. Returns whether
+    /// that end was reached.
+    fn finish_route(&mut self, events: &mut Vec<Event>) -> Result<bool, ExploreError> {
+        let mut taken = Vec::new();
+        let ending = self.run_lockstep(&mut taken);
+        events.extend(taken.iter().map(|(choice, ..)| unsaved_event(*choice)));
+        match ending {
+            Ok(()) => {
+                let mut enabled = Vec::new();
+                let has_work = self.global.choices(&mut enabled);
+                Ok(!has_work && !GlobalState::may_advance(&enabled))
+            }
+            Err(PathAbort::Error(error)) => Err(error),
+            Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => Ok(false),
+        }
+    }
+
+    /// Returns the events that repeat `saved`, up to the first one that is not permitted, and those that finish that run.
+    fn route(
+        &mut self,
+        saved: &Schedule,
+        delays: u32,
+        unlike: Unlike,
+    ) -> Result<Route, ExploreError> {
         loop {
             self.begin_level(delays);
             let start = self.global.mark();
@@ -76,22 +140,25 @@ impl ActiveExploration {
             let mut before_pause = start;
             let mut permitted = Vec::new();
             let mut is_stuck_in_pause = false;
-            let mut cursor = Cursor::new(&saved.events, self.global.state.processes.len());
-            loop {
+            let processes = self.global.state.processes.len();
+            let mut cursor = Cursor::new(&saved.events, processes, unlike);
+            let can_continue = loop {
                 if !self.global.has_pause() {
                     before_pause = self.global.mark();
                 }
                 let Some((choice, event)) = cursor.advance(&mut self.global) else {
                     is_stuck_in_pause = !cursor.rest.is_empty() && self.global.has_pause();
-                    break;
+                    break true;
                 };
                 permitted.push(event);
                 match self.global.apply(choice) {
                     Ok(()) => {}
                     Err(PathAbort::Error(error)) => return Err(error),
-                    Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => break,
+                    Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => break false,
                 }
-            }
+            };
+            let followed = permitted.len();
+            let is_complete = can_continue && self.finish_route(&mut permitted)?;
             // A timer may fire during a slow reply only if the program is known to handle that timeout.
             // Finding that out needs the recording of a run with a prompt reply, whatever its result.
             if is_stuck_in_pause {
@@ -104,7 +171,11 @@ impl ActiveExploration {
             let has_learned = self.global.observation_count() != observed
                 || (is_stuck_in_pause && self.examine_time_use());
             if !has_learned || work::is_exhausted() {
-                return Ok(permitted);
+                return Ok(Route {
+                    events: permitted,
+                    followed,
+                    is_complete,
+                });
             }
         }
     }
@@ -166,14 +237,16 @@ struct Cursor<'a> {
     shifts: Vec<i64>,
     /// The number of added steps since the last saved one.
     added_steps: usize,
+    unlike: Unlike,
 }
 
 impl<'a> Cursor<'a> {
-    fn new(events: &'a [Event], processes: usize) -> Cursor<'a> {
+    fn new(events: &'a [Event], processes: usize, unlike: Unlike) -> Cursor<'a> {
         Cursor {
             rest: events,
             shifts: vec![0; processes],
             added_steps: 0,
+            unlike,
         }
     }
 
@@ -200,6 +273,11 @@ impl<'a> Cursor<'a> {
                 return added;
             }
             if !likeness::is_incidental_step(event) {
+                if self.unlike == Unlike::Added
+                    && let Some(added) = self.take_unlike(global, event)
+                {
+                    return Some(added);
+                }
                 // The program sends something else instead, and its run may fail nevertheless.
                 let other = self.counterpart(global, event, |it| it.shares_session(event));
                 return self.take_saved(global, other.unwrap_or(event.choice));
@@ -272,19 +350,36 @@ impl<'a> Cursor<'a> {
                 }
             }
         }
+        self.take_unsaved(global, added)
+    }
+
+    /// Takes a permitted statement that the process of the saved `event` sends first, preferably on the same session.
+    fn take_unlike(&mut self, global: &mut GlobalState, event: &Event) -> Option<(Choice, Event)> {
+        let (process, _) = request_in(event.choice)?;
+        let mut requests = Request::all(global, process);
+        requests.retain(|request| request.statement.is_some());
+        requests.sort_by_key(|request| !request.shares_session(event));
+        let added = Vec::from_iter(
+            requests
+                .iter()
+                .map(|it| (process, RequestId(it.pending.id))),
+        );
+        self.take_unsaved(global, added)
+    }
+
+    /// Takes the first permitted one of the `added` requests, and stays at the same saved event.
+    fn take_unsaved(
+        &mut self,
+        global: &mut GlobalState,
+        added: Vec<(ProcessId, RequestId)>,
+    ) -> Option<(Choice, Event)> {
         let (process, request) = added.into_iter().find(|(process, request)| {
             self.added_steps < ADDED_STEPS_MAX
                 && global.is_permitted(Choice::Step(*process, *request))
         })?;
         self.added_steps += 1;
         self.shifts[usize::from(process.0)] += 1;
-        let event = Event {
-            choice: Choice::Step(process, request),
-            actor: "".into(),
-            step: None,
-            statement: None,
-            outcome: None,
-        };
+        let event = unsaved_event(Choice::Step(process, request));
         Some((event.choice, event))
     }
 
@@ -300,6 +395,17 @@ impl<'a> Cursor<'a> {
     fn events_of(&self, process: ProcessId) -> impl Iterator<Item = &'a Event> + use<'a> {
         let events = self.rest.iter();
         events.filter(move |event| likeness::process_in(event.choice) == Some(process))
+    }
+}
+
+/// Returns the event of a choice that the saved order lacks. Its replay fills in the other fields.
+fn unsaved_event(choice: Choice) -> Event {
+    Event {
+        choice,
+        actor: "".into(),
+        step: None,
+        statement: None,
+        outcome: None,
     }
 }
 
