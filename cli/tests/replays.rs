@@ -174,11 +174,15 @@ fn the_json_says_what_has_become_of_a_regression_file() {
 
     let path = directory.path().join(replay["file"].as_str().unwrap());
     let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replace("with version: ", "with version: 9")).unwrap();
-    let later = check(&[], LOST_UPDATE);
-    assert_eq!(later["cause"], "unreadable");
-    assert!(later["reason"].to_string().contains("a later version"));
-    assert_eq!(later["is_renewed"], true);
+    fs::write(&path, text.replace("with version: ", "with version: x")).unwrap();
+    let damaged = check(&[], LOST_UPDATE);
+    assert_eq!(damaged["cause"], "unreadable");
+    assert!(
+        damaged["reason"]
+            .to_string()
+            .contains("`with version` is invalid")
+    );
+    assert_eq!(damaged["is_renewed"], true);
 }
 
 #[test]

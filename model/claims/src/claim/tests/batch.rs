@@ -62,7 +62,7 @@ const UNKNOWN: Result<(), Recovery> = Err(Recovery::MaybeRedelivered);
 fn one_statement_checks_each_token_and_locks_in_id_order() {
     let (results, log) = ack(Dialect::Postgres, &[2, 1], vec![returning([1])]);
     assert_eq!(results, [LOST, Ok(())]);
-    let expiry = "2026-11-30 12:00:31.12425+00";
+    let expiry = "2026-11-30 12:00:31.124799+00";
     assert_eq!(
         log.concat().replace('"', "").replace(expiry, "t"),
         "1 WITH held AS (SELECT id FROM job WHERE id IN ($1, $2) AND $3 = -52702 \

@@ -89,7 +89,7 @@ fn a_fenced_token_is_the_count_after_the_claim_and_its_expiry() {
     });
     assert_eq!(
         args(host.take_log().last().unwrap()),
-        "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00, -52702"
+        "7, 2, 2026-11-30 12:00:31.124799+00, 2026-11-30 12:00:31.124799+00, -52702"
     );
 }
 
@@ -253,7 +253,7 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
         assert_eq!(result.map_err(|error| error.recovery()), expected);
         assert_eq!(
             args(host.take_log().last().unwrap()),
-            "7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00, -52702"
+            "7, 2, 2026-11-30 12:00:31.124799+00, 2026-11-30 12:00:31.124799+00, -52702"
         );
     }
 }
@@ -271,7 +271,7 @@ fn dropped_delivery_is_released_in_background() {
         log[2],
         "1 UPDATE \"job\" SET \"until\" = NULL \
          WHERE \"id\" = $1 AND \"attempt\" = $2 AND \"until\" IN ($3, $4) \
-         [7, 2, 2026-11-30 12:00:31.12425+00, 2026-11-30 12:00:31.12425+00]"
+         [7, 2, 2026-11-30 12:00:31.124799+00, 2026-11-30 12:00:31.124799+00]"
     );
 }
 
