@@ -280,7 +280,7 @@ fn starts_servers() -> TestResult {
     expect_exit(&rowlock(&["servers", "--start"]), 0)
 }
 
-/// A confirmation and a replay both refuse to wait for a day in real time.
+/// A confirmation and a replay both set the clock instead of waiting for a day.
 fn skips_a_wait_of_a_day() -> TestResult {
     let directory = TempDir::new()?;
     let out = directory.path().display().to_string();
@@ -297,9 +297,11 @@ fn skips_a_wait_of_a_day() -> TestResult {
     assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
 
     let schedule = format!("{out}/long-lease-postgres-read-committed.schedule");
-    let args = ["replay", &schedule, "--on=postgres", "--format=json"];
-    let lines = json_results(&rowlock(&args), 0)?;
-    assert_eq!(lines[0]["verdict"], "confirmed", "{lines:?}");
+    let args = ["replay", &schedule, "--on=postgres"];
+    let output = rowlock(&args);
+    expect_exit(&output, 0)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("1 schedule, 1 confirmed"), "{text}");
     Ok(())
 }
 

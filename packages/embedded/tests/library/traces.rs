@@ -311,7 +311,7 @@ fn a_failing_test_writes_a_report_next_to_its_schedule() {
         broken().assert_holds();
     });
     let (_, path) = text.split_once("HTML report: ").expect(&text);
-    let path = path.trim_end();
+    let path = path.lines().next().unwrap();
     assert!(text.contains(&path.replace(".html", ".schedule")), "{text}");
     let page = fs::read_to_string(path).unwrap();
     for part in ["a job runs once", "worker-2", "xmin"] {
