@@ -86,7 +86,8 @@ impl TestCheck {
     /// Moves the adopted file, if there is one, to the name of this check, which has failed in the
     /// order `saved`. Returns the new path if it has done so.
     fn take_over(&self, saved: &SavedOrder) -> Option<String> {
-        let (adopted, own) = (self.adopted_file.as_ref()?, self.regression_file.as_ref()?);
+        let adopted = self.adopted_file.as_ref()?;
+        let own = self.regression_file.as_ref()?;
         // With the variable, `saved` can be another order, and the user may run that command again.
         if !self.may_save || replay_path().is_some() {
             return None;

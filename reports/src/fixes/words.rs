@@ -202,7 +202,8 @@ impl Fix {
 
     /// Describes the fix briefly, as the alternative to another.
     pub(super) fn as_alternative(&self) -> String {
-        let (instruction, rest) = (self.instruction(), self.remaining_race());
+        let instruction = self.instruction();
+        let rest = self.remaining_race();
         format!("Also checked, as an alternative: {instruction}.{rest}")
     }
 

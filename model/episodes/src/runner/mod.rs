@@ -30,9 +30,9 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::work;
 
 use self::episode::Grace;
+pub(crate) use self::state::Trail;
 use self::state::{Episode, Run, Stop, entry};
 use self::statements::Statements;
-pub(crate) use self::trail::Trail;
 use crate::history::{Ending, Record};
 use crate::judge::Judge;
 use crate::plan::Plan;

@@ -9,13 +9,23 @@ use rowlock_model::schedule::Choice;
 use super::agenda::Agenda;
 use super::forecast::Forecast;
 use super::statements::Statements;
-use super::trail::Trail;
 use crate::history::{Ending, Entry, Record, Summary};
 use crate::judge::Judge;
 use crate::pace::Pace;
 use crate::plan::{Fault, Injection, Place, Plan, Rule};
 use crate::sampler::Sampler;
 use crate::testbed::{Abort, Command, Effects, Role, Testbed};
+
+/// The places of the steps of one run of a replay.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Trail {
+    /// The [digests](Place::site) of the statements that the workers have gained since the plans were saved.
+    pub(crate) added_sites: BTreeSet<u64>,
+    /// The indexes of the steps that have sent those statements.
+    pub(crate) added_steps: BTreeSet<usize>,
+    /// The index and the place of each other step in which a worker has sent a statement or reported an event.
+    pub(crate) places: Vec<(usize, Place)>,
+}
 
 /// Why an episode takes no further step.
 pub(super) enum Stop {

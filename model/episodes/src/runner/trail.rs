@@ -1,27 +1,14 @@
 //! Notes where the steps of a replay belong in the workers' code, so that its plans can be
 //! [adapted](crate::series) if that code has changed.
 
-use std::collections::BTreeSet;
-
 use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::Verb;
 
 use super::state::{Episode, Stop};
 use crate::plan::{Place, PlaceKind};
 
-/// The places of the steps of one run.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Trail {
-    /// The [digests](Place::site) of the statements that the workers have gained since the plans were saved.
-    pub(crate) added_sites: BTreeSet<u64>,
-    /// The indexes of the steps that have sent those statements.
-    pub(crate) added_steps: BTreeSet<usize>,
-    /// The index and the place of each other step in which a worker has sent a statement or reported an event.
-    pub(crate) places: Vec<(usize, Place)>,
-}
-
 impl Episode<'_> {
-    /// Takes the first of the `enabled` steps that sends an [added](Trail::added_sites) statement, and returns whether there
+    /// Takes the first of the `enabled` steps that sends an [added](super::Trail::added_sites) statement, and returns whether there
     /// is one. No rule counts that step and no random number is drawn for it, so the other steps keep their order.
     pub(super) fn take_added_step(&mut self, enabled: &[Choice]) -> Result<bool, Stop> {
         let Some(trail) = self.run.trail.as_ref() else {

@@ -209,7 +209,8 @@ impl SeriesRun<'_> {
             self.runner.added_sites = order.map(|_| variant.added_sites.clone());
             let moved_fault = variant.moved_fault(saved);
             let is_accounted = self.accounts_for_failure(&variant.episodes)?;
-            let (mut judgment, mut missed_fault) = (Judgment::Passed, None);
+            let mut judgment = Judgment::Passed;
+            let mut missed_fault = None;
             if !is_accounted {
                 self.judge.tally.counts.episodes = saved.found_in;
                 judgment = self.rerun_saved(&variant.episodes)?;
