@@ -14,12 +14,6 @@ use crate::lines::{Atom, Cell, Line, Place, Source};
 use crate::outcome::Sample;
 use crate::volatility::{TOLERANCE_FACTOR, Treatment, Volatility};
 
-/// The number of rounds of color refinement (Weisfeiler and Leman, 1968), the algorithm that
-/// replaces each generated key by a hash of the rows in which it occurs. Each round follows
-/// references one step further, as from an item to its order and then to the order's customer.
-/// Outcomes that differ only along longer chains count as equal.
-const ROUNDS: usize = 4;
-
 /// The canonical form of some rows, effects and answers, which is equal for runs that differ only
 /// in generated values. It maps the hash of each to the number of times that the run has added it,
 /// minus the number of times that the run has removed it.
@@ -224,8 +218,13 @@ impl Canonicalizer<'_> {
             let own = renamed.iter().map(|(_, name)| colors.get(name));
             hash((erased, Vec::from_iter(own)))
         };
+        // This is color refinement (Weisfeiler and Leman, 1968). Each round follows references one
+        // step further, as from an item to its order and then to the order's customer. It ends when
+        // a round tells no further values apart.
+        let classes = |colors: &Colors<'l>| BTreeSet::from_iter(colors.values()).len();
         let mut colors = Colors::new();
-        for _ in 0..ROUNDS {
+        let mut is_stable = false;
+        while !is_stable {
             let mut refined = Colors::new();
             for (erased, sign, renamed) in lines.iter().filter(|line| !line.2.is_empty()) {
                 let own = line_hash(*erased, renamed, &colors);
@@ -234,6 +233,7 @@ impl Canonicalizer<'_> {
                     *color = color.wrapping_add(hash((own, sign, place)));
                 }
             }
+            is_stable = classes(&refined) <= classes(&colors);
             colors = refined;
         }
         let hashes = lines.iter();

@@ -269,7 +269,8 @@ impl Comparison<'_> {
     ///
     /// All effects, and all new rows in the tables that have grown, must be of a kind that some
     /// serial run produces too. An unfamiliar one may compensate for the duplicate, as a refund
-    /// does for a second charge, so the run is then left for the user to review.
+    /// does for a second charge, so the run is then left for the user to review. So is a run whose
+    /// surplus rows [come from a retry](Self::has_rows_of_retry).
     fn has_extra_work(&self) -> bool {
         // If a request or process has failed, also compare with the incomplete serial runs. Its
         // missing work may have been to delete rows, and those rows are not duplicates.
@@ -293,6 +294,7 @@ impl Comparison<'_> {
             _ => {
                 serial().all(|s| growth(s, &line.table) < growth(&self.run, &line.table))
                     && (is_repeated(line) || !serial().any(|s| has_deleted(s, &line.table)))
+                    && !self.has_rows_of_retry(&line.table)
             }
         };
         let work = self.run.data().filter(|line| match line.source {
@@ -304,6 +306,34 @@ impl Comparison<'_> {
             && work
                 .clone()
                 .all(|l| self.oracle.is_familiar(&self.forms, l))
+    }
+
+    /// Returns whether a process has met a conflict or a deadlock, and has written `table` more often
+    /// than in any serial run. The table may be a log with one row for each attempt, so its surplus
+    /// rows do not prove that work was done twice.
+    fn has_rows_of_retry(&self, table: &str) -> bool {
+        let writes = |outcome: &Outcome, actor: &Actor| {
+            let summary = &outcome.processes[actor.process].summary;
+            summary.writes_to(table).matched
+        };
+        self.run.actors.iter().any(|actor| {
+            let summary = &self.run.processes[actor.process].summary;
+            let conflicts = self.new_conflicts(actor.process);
+            // The simulator does not count the writes of a script exactly. A script has tried again
+            // if it has written the table of its conflict after all.
+            if actor.answer.is_mute {
+                let mut tables = conflicts.keys().map(|(_, table)| table.as_ref());
+                return summary.has_written(table)
+                    && (summary.has_deadlocked()
+                        || tables.any(|t| t.is_none_or(|t| summary.has_written(&t.name))));
+            }
+            let is_exceeded = |serial: &Outcome| {
+                let mut peers = serial.actors.iter().filter(|a| a.class == actor.class);
+                peers.all(|peer| writes(serial, peer) < writes(&self.run, actor))
+            };
+            (summary.has_deadlocked() || !conflicts.is_empty())
+                && self.oracle.complete().all(|serial| is_exceeded(serial))
+        })
     }
 
     /// Returns whether more requests or processes succeed than in any serial run, and the rows also

@@ -9,9 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::finding::Subject;
+use rowlock_model::sql_text::TableName;
 
 use crate::form::{Canonicalizer, Form, count};
-use crate::lines::{Line, Source};
+use crate::lines::{Atom, Cell, Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
 use crate::summary::{Conflict, Conflicts};
 use crate::{AnswerKind, Oracle};
@@ -44,9 +45,9 @@ enum Excuse {
     /// try-lock and has written nothing.
     GaveWay,
     /// A request has failed with a status that does not ask for a retry, such as 400. It may be
-    /// omitted only if a database conflict explains the failure, such as a unique violation.
-    /// Conflicts are known only for the HTTP server as a whole, so the server must have met one for
-    /// each such request.
+    /// omitted only if a database conflict [explains the failure](Comparison::fatal_conflicts), such
+    /// as a unique violation. Conflicts are known only for the HTTP server as a whole, so the server
+    /// must have met one for each such request, and must have no other request that could have met it.
     TurnedAway,
     /// A request has succeeded, but its response shows that it did not do its usual work, as in
     /// `200 {"skipped": true}`. It may be omitted only if its server has missed a lock (a try-lock
@@ -82,6 +83,20 @@ fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
     let subjects = cells.flat_map(|line| &line.cells).map(|cell| &cell.subject);
     let keys = subjects.filter(|subject| matches!(subject, Subject::Body(Some(_))));
     keys.collect()
+}
+
+/// Returns whether a run has changed rows of `table`, but only in columns that hold timestamps.
+fn changes_only_times(outcome: &Outcome, table: &TableName) -> bool {
+    let rows = outcome.lines_from(Source::Row);
+    let rows = rows.filter(|line| table.matches(&line.table));
+    let is_time = |cell: &&Cell| matches!(cell.atoms[..], [(_, Atom::Time(_))]);
+    let times = rows.clone().flat_map(|line| &line.cells).filter(is_time);
+    let columns = BTreeSet::from_iter(times.map(|cell| &cell.subject));
+    let rest = rows.map(|line| {
+        let cells = line.cells.iter().filter(|c| !columns.contains(&c.subject));
+        (Vec::from_iter(cells.map(|cell| &cell.atoms)), line.sign)
+    });
+    !columns.is_empty() && count(rest).is_empty()
 }
 
 impl Comparison<'_> {
@@ -137,28 +152,66 @@ impl Comparison<'_> {
         samples.filter(move |sample| matches!(&sample.actors[..], [only] if only.class == *class))
     }
 
-    /// Returns one element for each database [`Conflict`] that concurrency has caused in the
-    /// process with this index.
+    /// Returns the database conflicts that concurrency has caused in the process with this index.
     ///
     /// The conflicts that the process, or its requests, also meet when running alone are
     /// subtracted. For example, an `UPDATE` that marks notices as read matches no row whenever
     /// there are none, so it is no evidence of a competing request.
-    fn new_conflicts(&self, process: usize) -> Vec<Conflict> {
+    pub(crate) fn new_conflicts(&self, process: usize) -> Conflicts {
+        self.conflicts_beyond(process, |serial, _| serial.actors.len() == 1)
+    }
+
+    /// Returns the conflicts of a process, without as many as each of its actors meets in a serial
+    /// run. Only those serial runs count for which `is_usual` returns true. It gets the run, and the
+    /// index of the actor's process in that run.
+    fn conflicts_beyond(&self, process: usize, is_usual: fn(&Sample, usize) -> bool) -> Conflicts {
         let mut remaining = self.run.processes[process].summary.conflicts().clone();
         for actor in self.run.actors.iter().filter(|a| a.process == process) {
-            let usual = |alone: &Sample| {
-                let summary = &alone.processes[alone.actors[0].process].summary;
-                summary.usual_conflicts()
-            };
-            let usual: Vec<Conflicts> = self.runs_alone(&actor.class).map(usual).collect();
+            let mut usual = Vec::new();
+            for serial in &self.oracle.samples {
+                let peers = serial.actors.iter().filter(|a| a.class == actor.class);
+                let peers = peers.filter(|peer| is_usual(serial, peer.process));
+                usual.extend(peers.map(|a| serial.processes[a.process].summary.usual_conflicts()));
+            }
             for (key, number) in &mut remaining {
-                let most = usual.iter().filter_map(|alone| alone.get(key)).max();
+                let most = usual.iter().filter_map(|serial| serial.get(key)).max();
                 *number = number.saturating_sub(most.copied().unwrap_or(0));
             }
         }
-        let each = remaining.into_iter();
-        each.flat_map(|((conflict, _), number)| std::iter::repeat_n(conflict, number as usize))
-            .collect()
+        remaining.retain(|_, number| *number > 0);
+        remaining
+    }
+
+    /// Returns how many of the [new conflicts](Self::new_conflicts) of a process can explain a
+    /// failure. Two kinds of conflict cannot:
+    ///
+    /// - A conflict despite which the same request or process succeeds in a serial run. For example,
+    ///   an `UPDATE` that counts the first visit of a day matches no row in the second request.
+    /// - A write that matches no row in a table in which the actor changes nothing but timestamps,
+    ///   such as `last_seen`. Such a write need not belong to the work that was left undone.
+    fn fatal_conflicts(&self, process: usize) -> usize {
+        let conflicts = self.conflicts_beyond(process, |serial, process| {
+            let mut own = serial.actors.iter().filter(|a| a.process == process);
+            serial.actors.len() == 1 || own.all(|actor| !actor.answer.reports_failure())
+        });
+        let summary = &self.run.processes[process].summary;
+        let is_incidental = |table: &TableName| {
+            let actors = self.run.actors.iter().filter(|a| a.process == process);
+            let mut alone = actors.flat_map(|actor| self.runs_alone(&actor.class));
+            summary.refused_tables().all(|name| **name != *table.name)
+                && alone.any(|serial| changes_only_times(serial, table))
+        };
+        let fatal = conflicts.iter().filter(|((conflict, table), _)| {
+            *conflict != Conflict::Overtaken || !table.as_ref().is_some_and(is_incidental)
+        });
+        fatal.map(|(_, number)| *number as usize).sum()
+    }
+
+    /// Returns how many locks the process with this index has missed because of concurrency.
+    fn missed_locks(&self, process: usize) -> usize {
+        let conflicts = self.new_conflicts(process).into_iter();
+        let missed = conflicts.filter(|((conflict, _), _)| *conflict == Conflict::MissedLock);
+        missed.map(|(_, number)| number as usize).sum()
     }
 
     /// Returns the reason why the request or process with the index `at` may have left its work
@@ -275,34 +328,28 @@ impl Comparison<'_> {
     }
 
     /// Returns whether the process with the actor index `at` has safely left its work undone. It
-    /// must have met a database conflict that it does not meet alone, and either have exited with a
-    /// failure, or have written nothing and meet one of these conditions:
+    /// must either have exited with a failure that [a conflict explains](Self::fatal_conflicts), or
+    /// have written nothing and meet one of these conditions:
     ///
     /// - It has missed a lock, like a scheduled job whose `pg_try_advisory_lock` returns false.
-    /// - It has met a conflict such as an `UPDATE` that matches no row, and prints a line that no
-    ///   serial run prints, such as `Somebody else was faster`.
-    /// - It is an SQL script, which has no way to report anything.
+    /// - It is an SQL script, which has no way to report anything, and has met a conflict that it
+    ///   does not meet alone.
+    ///
+    /// An unusual line of output is no evidence, because the judge cannot tell `Try again` from
+    /// `All done`.
     fn has_process_given_way(&self, at: usize) -> bool {
         let actor = &self.run.actors[at];
-        let conflicts = self.new_conflicts(actor.process);
-        if conflicts.is_empty() {
-            return false;
-        }
-        if actor.answer.reports_failure() {
-            return true;
-        }
         // A process that succeeds and commits writes despite a conflict has not left its work to
         // another. It has ignored the conflict.
-        if self.run.processes[actor.process].summary.has_written_rows() {
-            return false;
+        if actor.answer.reports_failure() {
+            self.fatal_conflicts(actor.process) > 0
+        } else if self.run.processes[actor.process].summary.has_written_rows() {
+            false
+        } else if actor.answer.is_mute {
+            !self.new_conflicts(actor.process).is_empty()
+        } else {
+            self.missed_locks(actor.process) > 0
         }
-        // An unusual line of output counts as a notice that the work was not done, but not after a
-        // constraint error. There, a line such as `duplicate` may instead claim that the work had
-        // been done before.
-        let mut output = self.run.lines_from(Source::Output(at));
-        let says_so = conflicts.contains(&Conflict::Overtaken)
-            && output.any(|line| !self.oracle.is_familiar(&self.forms, line));
-        says_so || actor.answer.is_mute || conflicts.contains(&Conflict::MissedLock)
     }
 
     /// Returns whether all the requests and processes in `absent` may be omitted together. Each is
@@ -322,21 +369,23 @@ impl Comparison<'_> {
         };
         // Conflicts are recorded for the HTTP server as a whole, not for each request. The server
         // must have met at least one for each of its omitted requests.
-        let has_conflict = |at: usize| {
-            let process = actors[at].process;
-            let number = |wanted: Excuse| {
-                let own = absent.iter().filter(|(a, _)| actors[*a].process == process);
-                own.filter(|(_, excuse)| *excuse == wanted).count()
-            };
-            let conflicts = self.new_conflicts(process);
-            let missed_locks = conflicts.iter().filter(|c| **c == Conflict::MissedLock);
-            number(Excuse::Skipped) <= missed_locks.count()
-                && number(Excuse::Skipped) + number(Excuse::TurnedAway) <= conflicts.len()
+        let number = |process: usize, wanted: Excuse| {
+            let own = absent.iter().filter(|(a, _)| actors[*a].process == process);
+            own.filter(|(_, excuse)| *excuse == wanted).count()
+        };
+        let has_missed_locks =
+            |process: usize| number(process, Excuse::Skipped) <= self.missed_locks(process);
+        // A request that has done its work may have met the conflict, and have tried again.
+        let has_fatal_conflicts = |process: usize| {
+            let mut own = (0..actors.len()).filter(|at| actors[*at].process == process);
+            let needed = number(process, Excuse::Skipped) + number(process, Excuse::TurnedAway);
+            own.all(|at| absent.iter().any(|(gone, _)| *gone == at))
+                && needed <= self.fatal_conflicts(process)
         };
         absent.iter().all(|&(at, excuse)| match excuse {
             Excuse::GaveWay => true,
-            Excuse::TurnedAway => has_conflict(at),
-            Excuse::Skipped => has_conflict(at) && has_twin(at),
+            Excuse::TurnedAway => has_fatal_conflicts(actors[at].process),
+            Excuse::Skipped => has_missed_locks(actors[at].process) && has_twin(at),
             Excuse::RepeatedDeletion => has_twin(at) && self.oracle.is_complete_data(data),
         })
     }

@@ -10,7 +10,7 @@ use rowlock_model::sql_text::Statement;
 use crate::draws::Drawn;
 use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::{Exemption, Ignored};
-use crate::lines::{Atom, Cell, Line, Source, Splitter};
+use crate::lines::{Atom, Cell, Line, Place, Source, Splitter};
 use crate::masks::Masks;
 use crate::migration::Migrations;
 use crate::order::Orders;
@@ -549,6 +549,31 @@ impl Oracle {
             .chain(masked)
             .chain(erased)
             .collect()
+    }
+
+    /// Returns a clause for the [scope](rowlock_model::scope::Scope::omissions) of a pass for each
+    /// kind of value in the serial runs that is compared with a tolerance. A race that changes such a
+    /// value by less than the tolerance is not found.
+    pub fn tolerances(&self) -> Vec<String> {
+        let is_time = |placed: &&(Place, Atom)| matches!(placed.1, Atom::Time(_));
+        let has_new_times = self.samples.iter().any(|sample| {
+            let times = sample.data().flat_map(|line| {
+                let own = line.atoms().filter(is_time);
+                own.map(|placed| (placed, line.sign))
+            });
+            count(times).values().any(|number| *number > 0)
+        });
+        let mut clauses = Vec::new();
+        if has_new_times {
+            let seconds = ROUNDED_TIME_TOLERANCE_MICROS / 1e6;
+            clauses.push(format!(
+                "timestamps may be off by {seconds} s plus the duration of the runs"
+            ));
+        }
+        if self.has_varying_fractions() {
+            clauses.push("fractions that vary between runs compared approximately".to_owned());
+        }
+        clauses
     }
 
     /// Returns the columns whose generated keys or tokens are ignored altogether, instead of being

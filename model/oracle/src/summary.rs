@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::inconclusive::is_rejection;
-use rowlock_model::sql_text::{Statement, TableName, TransactionControl, Verb, fold};
+use rowlock_model::sql_text::{Statement, TableName, TransactionControl, Verb, fold, is_named};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
 use crate::order::Searches;
@@ -151,6 +151,8 @@ pub struct StatementSummary {
     failed_guards: BTreeSet<(TableName, String)>,
     searches: Searches,
     committed: BTreeMap<TableName, Writes>,
+    /// The tables of the writes that a `ROLLBACK` or a `ROLLBACK TO` has undone.
+    rolled_back: BTreeSet<TableName>,
     commits: Commits,
     /// The uncommitted writes and the savepoints of each open transaction, by the number of its
     /// connection.
@@ -349,7 +351,8 @@ impl StatementSummary {
                 self.commit(connection);
             }
             TransactionControl::Commit { .. } | TransactionControl::Rollback { .. } => {
-                self.open.remove(&connection);
+                let undone = self.open.remove(&connection).unwrap_or_default();
+                self.record_rollback(undone);
             }
             TransactionControl::Savepoint(name) => {
                 let pending = self.open.entry(connection).or_default();
@@ -360,10 +363,19 @@ impl StatementSummary {
                 if let Some(pending) = self.open.get_mut(&connection)
                     && let Some(at) = pending.iter().rposition(|step| *step == savepoint)
                 {
-                    pending.truncate(at + 1);
+                    let undone = pending.split_off(at + 1);
+                    self.record_rollback(undone);
                 }
             }
             TransactionControl::Begin | TransactionControl::Release(_) => {}
+        }
+    }
+
+    fn record_rollback(&mut self, undone: Vec<Pending>) {
+        for step in undone {
+            if let Pending::Write(table, _) = step {
+                self.rolled_back.insert(table);
+            }
         }
     }
 
@@ -510,6 +522,15 @@ impl StatementSummary {
         tables.any(|(written, writes)| {
             written.matches(table) && (writes.matched > 0 || writes.unmatched == 0)
         })
+    }
+
+    /// Returns whether some write of the process to `table` has failed, was rolled back, or has matched
+    /// no row although it is no `DELETE`.
+    pub fn has_futile_write(&self, table: &str) -> bool {
+        let mut refused = self.refused_tables.iter();
+        self.writes_to(table).unmatched > 0
+            || self.rolled_back.iter().any(|name| name.matches(table))
+            || refused.any(|name| is_named(table, name))
     }
 
     /// Returns whether the process has committed a write, and has written nothing after a later

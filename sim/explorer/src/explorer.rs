@@ -848,6 +848,8 @@ impl ActiveExploration {
         found.add_leftovers(findings.has_skipped_deadlines.then(periodic_deadlines));
         found.add_leftovers(findings.has_untried_statements.then(untried_statements));
         found.scope.unused = self.unused_bounds(&found.verdict);
+        let tolerances = self.race_tolerances(&found.verdict);
+        found.scope.omissions.extend(tolerances);
         found
     }
 

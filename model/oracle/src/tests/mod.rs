@@ -631,3 +631,47 @@ fn a_random_value_that_happens_to_be_short_is_like_any_other() {
         assert_eq!(detail(&oracle, &run(short)), None, "{short}");
     }
 }
+
+#[test]
+fn references_are_followed_to_the_end_of_a_chain() {
+    const LENGTH: usize = 24;
+    // Two chains of keys lead from the owners to the items with these names.
+    let state = |offset: usize, [first, second]: [&str; 2]| {
+        let key = |chain: usize, at: usize| offset + 100 * chain + at;
+        let links = [1, 2].map(|chain| {
+            let link = |at| format!("{},{}", key(chain, at + 1), key(chain, at));
+            Vec::from_iter((0..LENGTH).map(link)).join("|")
+        });
+        format!(
+            "owner(id,name): {},ann|{},bob; link(id,parent): {}; item(link,name): {},{first}|{},{second}",
+            key(1, 0),
+            key(2, 0),
+            links.join("|"),
+            key(1, LENGTH),
+            key(2, LENGTH),
+        )
+    };
+    let pair = Pair::new("owner(id,name):; link(id,parent):; item(link,name):")
+        .serial(&state(0, ["pen", "mug"]), BOTH);
+    let judge = |items| pair.judge(Some(&state(1000, ["pen", "mug"])), &state(500, items), BOTH);
+    assert_eq!(judge(["pen", "mug"]), None);
+    assert_ne!(judge(["mug", "pen"]), None);
+}
+
+#[test]
+fn a_tolerance_is_stated_if_the_runs_write_a_value_to_which_it_applies() {
+    let tolerances = |serial, repeated| {
+        let pair = Pair::new("t(n,at): 5,now+0").serial(serial, BOTH);
+        let oracle = Oracle::new(&pair.serial, &[pair.run(repeated, BOTH)], &[]).unwrap();
+        oracle.tolerances().concat()
+    };
+    assert_eq!(tolerances("t(n,at): 3,now+0", "t(n,at): 3,now+0"), "");
+    assert_eq!(
+        tolerances("t(n,at): 5,now+4", "t(n,at): 5,now+4"),
+        "timestamps may be off by 2 s plus the duration of the runs"
+    );
+    assert_eq!(
+        tolerances("t(n,at): 3.01,now+0", "t(n,at): 3.02,now+0"),
+        "fractions that vary between runs compared approximately"
+    );
+}

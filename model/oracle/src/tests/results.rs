@@ -568,7 +568,7 @@ fn processes_that_add_to_a_counter() {
         (one, &[ADD, "=> script"], "differs t.n"),
         (one, &[ADD, "=> excused"], "holds"),
         ("t(n): 3", &[ADD, "=> excused"], "differs t.n"),
-        (one, &[ADD, &guarded("exit 0 try again")], "holds"),
+        (one, &[ADD, &guarded("exit 0 All done")], "differs t.n"),
         (one, &[ADD, &guarded("exit 0 added")], "differs t.n"),
         (
             one,
@@ -1615,5 +1615,75 @@ fn a_bucket_that_refills_during_a_pause_is_not_a_lost_update() {
         assert!(!passes("3.002001", "3.25"));
         // A number that is the same in all serial runs is still compared exactly.
         assert!(!passes("3.002", "3.25"));
+    }
+}
+
+#[test]
+fn a_conflict_despite_which_an_actor_succeeds_does_not_explain_its_failure() {
+    for (success, failure) in [("POST /add 200", "POST /add 403"), ("exit 0", "exit 1")] {
+        let first = format!("UPDATE visit; UPDATE t => {success}");
+        let second = format!("UPDATE visit ?none; UPDATE t => {success}");
+        let program = Program::new("t(n): 0", [("t(n): 1", &first), ("t(n): 2", &second)]);
+        let holds = |statements: &str| {
+            let run = program.run("t(n): 1", &[&first, &format!("{statements} => {failure}")]);
+            result(&program.oracle(), &run, &[]) == "holds"
+        };
+        assert!(!holds("UPDATE visit ?none"), "{failure}");
+        assert!(holds("UPDATE visit ?none; UPDATE t ?none"), "{failure}");
+    }
+}
+
+#[test]
+fn a_timestamp_that_was_not_updated_does_not_explain_a_failure() {
+    const ADD: &str = "UPDATE u; UPDATE t => POST /add 200";
+    let state = |n: u32, seen: &str| format!("t(n,at): {n},{seen}; u(id,seen): 1,{seen}");
+    let one = state(1, "now+1");
+    let turns = [(&*one, ADD), (&*state(2, "now+2"), ADD)];
+    let differs = "differs t.n,response:status";
+    Program::new(&state(0, "never"), turns).assert(&[
+        (&one, &[ADD, "UPDATE u ?none => POST /add 403"], differs),
+        (&one, &[ADD, "UPDATE u ?40001 => POST /add 403"], "holds"),
+        (&one, &[ADD, "UPDATE t ?none => POST /add 403"], "holds"),
+    ]);
+}
+
+#[test]
+fn the_conflict_of_a_server_may_be_that_of_its_successful_request() {
+    const ADD: &str = "UPDATE t => POST /add 200";
+    let server = |status| format!("UPDATE t ?40001; {ADD} & POST /add {status}");
+    Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]).assert(&[
+        ("t(n): 1", &[&server(403)], "differs t.n,response:status"),
+        ("t(n): 1", &[&server(409)], "holds"),
+    ]);
+}
+
+#[test]
+fn a_row_for_each_attempt_is_not_work_done_twice() {
+    for end in ["exit 0", "POST /add 200", "script"] {
+        let add = format!("INSERT INTO log; UPDATE t => {end}");
+        let turns = [
+            ("t(n): 1; log(a): x", &*add),
+            ("t(n): 2; log(a): x|x", &*add),
+        ];
+        let program = Program::new("t(n): 0; log(a):", turns);
+        let rows = "t(n): 2; log(a): x|x|x";
+        for (attempt, expected) in [
+            ("INSERT INTO log; UPDATE t ?none", "differs log"),
+            ("INSERT INTO log; UPDATE t ?40001", "differs log"),
+            ("INSERT INTO log; UPDATE t ?40P01", "differs log"),
+            ("INSERT INTO log", "twice log"),
+        ] {
+            program.assert(&[(rows, &[&add, &format!("{attempt}; {add}")], expected)]);
+        }
+
+        // A process that ignores its conflict has not tried again.
+        let claim = |result| format!("UPDATE t ?{result}; INSERT INTO log => {end}");
+        let once = "t(n): 1; log(a): x";
+        let turns = [(once, &*claim("row")), (once, &*format!("=> {end}"))];
+        Program::new("t(n): 0; log(a):", turns).assert(&[(
+            "t(n): 1; log(a): x|x",
+            &[&claim("row"), &claim("none")],
+            "twice log",
+        )]);
     }
 }

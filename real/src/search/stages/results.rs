@@ -229,6 +229,8 @@ impl<'a> StageResults<'a> {
             let remarks = self.serial.oracle.iter().flat_map(Oracle::blind_spots);
             let remarks = remarks.chain(case.autocommit_note());
             exploration.notes.extend(remarks.map(Note::coverage));
+            let tolerances = self.serial.oracle.iter().flat_map(Oracle::tolerances);
+            exploration.scope.omissions.extend(tolerances);
             if exploration.verdict == Verdict::Holds {
                 exploration
                     .notes

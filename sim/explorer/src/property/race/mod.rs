@@ -292,6 +292,14 @@ impl ActiveExploration {
         })
     }
 
+    /// Returns the clauses that the check `no race` adds to the scope of a verdict.
+    pub(crate) fn race_tolerances(&self, verdict: &Verdict) -> Vec<String> {
+        let race = self.global.race.as_ref();
+        let oracle = race.and_then(|race| race.serial_results.oracle.as_ref());
+        let oracle = oracle.filter(|_| *verdict == Verdict::Holds);
+        oracle.map(Oracle::tolerances).unwrap_or_default()
+    }
+
     /// Returns the notes that the check `no race` adds to a verdict, such as the values that it
     /// could not compare.
     pub(crate) fn race_notes(&self, verdict: &Verdict) -> Vec<Note> {
