@@ -26,6 +26,17 @@ SELECT table_name, column_name, referenced_table_name, referenced_column_name, c
 FROM information_schema.key_column_usage WHERE table_schema = database()
 ORDER BY constraint_name <> 'PRIMARY', 1, 2, 3";
 
+/// Lists the table and the column of each part of an index on MySQL and MariaDB. The column is `NULL`
+/// if the part is an expression.
+const MYSQL_INDEXES: &str = "
+SELECT table_name, column_name FROM information_schema.statistics WHERE table_schema = database()";
+
+/// Lists the columns that an `UPDATE` can change without naming them on MySQL and MariaDB. Their
+/// `EXTRA` is `on update CURRENT_TIMESTAMP` or `STORED GENERATED`, for example.
+const MYSQL_COMPUTED: &str = "
+SELECT table_name, column_name FROM information_schema.columns
+WHERE table_schema = database() AND extra NOT IN ('', 'auto_increment', 'DEFAULT_GENERATED')";
+
 /// The folded names of a table and of its column.
 type Column = (String, String);
 
@@ -35,6 +46,34 @@ pub(super) struct Keys {
     /// The folded names of the table and of the columns of each unique key.
     unique: Vec<(String, Vec<String>)>,
     foreign: Vec<(Column, Column)>,
+    /// On MySQL and MariaDB, the folded names of the table and of the column of each part of an index.
+    /// The column is `None` if the server computes the part, so that any `UPDATE` may change it. The
+    /// list is `None` if the indexes are unknown.
+    indexed: Option<Vec<(String, Option<String>)>>,
+}
+
+/// Returns the folded name in the column `at` of a row of the catalog.
+fn name(row: &Row, at: usize) -> Option<String> {
+    match row.get(at)? {
+        Value::Bytes(bytes) => Some(fold(&String::from_utf8_lossy(bytes))),
+        value => value.as_str().map(fold),
+    }
+}
+
+/// Reads the contents of [`Keys::indexed`].
+fn read_indexed(
+    mut query: impl FnMut(&str) -> Option<Vec<Row>>,
+) -> Option<Vec<(String, Option<String>)>> {
+    let mut columns = |sql: &str| -> Option<Vec<(String, Option<String>)>> {
+        let column = |row: &Row| Some((name(row, 0)?, name(row, 1)));
+        query(sql)?.iter().map(column).collect()
+    };
+    let computed = columns(MYSQL_COMPUTED)?;
+    let mut parts = columns(MYSQL_INDEXES)?;
+    for part in parts.iter_mut().filter(|part| computed.contains(part)) {
+        part.1 = None;
+    }
+    Some(parts)
 }
 
 /// Returns the name that a column has in its table.
@@ -45,17 +84,13 @@ pub(super) fn column_of<'a>(table: &'a Table, folded: &str) -> Option<&'a Arc<st
 impl Keys {
     /// Reads the keys from the system catalog, using `query` to run the SQL. The result is empty if
     /// the query fails, and for SQLite, whose fixes need no keys.
-    pub(super) fn read(dialect: Dialect, query: impl FnOnce(&str) -> Option<Vec<Row>>) -> Keys {
+    pub(super) fn read(dialect: Dialect, mut query: impl FnMut(&str) -> Option<Vec<Row>>) -> Keys {
         let rows = match dialect {
             Dialect::Postgres => query(POSTGRES),
             Dialect::MySql | Dialect::MariaDb => query(MYSQL),
             Dialect::Sqlite => None,
         };
         let rows = rows.unwrap_or_default();
-        let name = |row: &Row, at: usize| match row.get(at)? {
-            Value::Bytes(bytes) => Some(fold(&String::from_utf8_lossy(bytes))),
-            value => value.as_str().map(fold),
-        };
         // On MySQL, a unique key and a foreign key of one table can have the same name.
         let identity = |row: &Row| [0, 2, 4].map(|at| name(row, at));
         let mut columns_of: BTreeMap<_, Vec<String>> = BTreeMap::new();
@@ -75,7 +110,19 @@ impl Keys {
                 (Some(_), _) => {}
             }
         }
+        if matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
+            keys.indexed = read_indexed(query);
+        }
         keys
+    }
+
+    /// Returns whether an `UPDATE` of `table` that sets the column with this folded name may change an
+    /// entry of an index. That is assumed if the indexes are unknown.
+    pub(super) fn may_change_index(&self, table: &Table, column: &str) -> bool {
+        self.indexed.as_ref().is_none_or(|parts| {
+            let mut own = parts.iter().filter(|(name, _)| is_named(&table.name, name));
+            own.any(|(_, part)| part.as_ref().is_none_or(|part| part == column))
+        })
     }
 
     /// Iterates over the unique keys of `table`, starting with the primary key. Each is a list of

@@ -7,8 +7,8 @@
 use std::mem::discriminant;
 use std::ops::Range;
 
-use rowlock_model::Value;
 use rowlock_model::sql_text::{Statement, Token, Verb, fold};
+use rowlock_model::{Dialect, Value};
 use rowlock_oracle::Table;
 
 use super::keys::column_of;
@@ -43,7 +43,7 @@ const OPERATORS: [&str; 20] = [
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Assignment {
     /// The folded name of the column.
-    column: String,
+    pub(super) column: String,
     /// The new value, if it is a [constant].
     value: Option<Value>,
 }
@@ -75,11 +75,16 @@ pub(super) fn assignments(
         let end = statement.clause_end(set, &["where", "returning"]);
         let items = statement.list(set + 1).into_iter();
         for item in items.filter(|item| item.start < end) {
-            let name = statement.tokens().get(item.start)?.name()?;
-            let is_plain = statement.is_symbol(item.start + 1, '=');
+            // MySQL allows the name of the table before that of the column.
+            let equals = match statement.dialect() {
+                Dialect::MySql | Dialect::MariaDb => statement.name_end(item.start),
+                Dialect::Postgres | Dialect::Sqlite => item.start + 1,
+            };
+            let name = statement.tokens().get(equals - 1)?.name()?;
+            let is_plain = statement.is_symbol(equals, '=');
             all.push(is_plain.then(|| Assignment {
                 column: fold(name),
-                value: constant(statement, item.start + 2..item.end.min(end), args),
+                value: constant(statement, equals + 1..item.end.min(end), args),
             })?);
         }
     }
@@ -240,8 +245,6 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-
-    use rowlock_model::Dialect;
 
     use super::*;
 

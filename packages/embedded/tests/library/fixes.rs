@@ -347,6 +347,33 @@ fn a_lock_on_rows_that_were_not_found_by_key_is_a_range_lock_if_an_insert_follow
 }
 
 #[test]
+fn a_lock_on_rows_that_were_not_found_by_key_is_a_range_lock_if_an_indexed_column_is_updated() {
+    let stamp = "at timestamp NULL ON UPDATE CURRENT_TIMESTAMP";
+    let both_count = "at_end = [{ name = 'sum', sql = 'SELECT 1 FROM stock WHERE n = 1' }]";
+    for (index, column, label) in [
+        ("shop", "n", "fix"),
+        ("shop", "stock.n", "fix"),
+        ("shop, n", "n", "remedy"),
+        ("shop, n", "stock.n", "remedy"),
+        ("shop, at", "n", "remedy"),
+    ] {
+        let stock = format!(
+            "CREATE TABLE stock (id int PRIMARY KEY, shop int, n int, {stamp}, KEY ({index}));
+            INSERT INTO stock (id, shop, n) VALUES (1, 1, 0)"
+        );
+        let steps = format!(
+            "{{ sql = 'BEGIN' }}, {{ name = 'r', sql = 'SELECT n FROM stock WHERE shop = 1' }},
+            {{ sql = 'UPDATE stock SET {column} = :r.n + 1 WHERE id = 1' }}, {{ sql = 'COMMIT' }}"
+        );
+        for database in ["mysql", "mariadb"] {
+            let found = words(&fixes_with(database, &stock, both_count, &steps));
+            let expected = format!("{label}: add FOR UPDATE");
+            assert!(found.starts_with(&expected), "{index}; {column}: {found}");
+        }
+    }
+}
+
+#[test]
 fn both_sides_are_locked_if_only_one_of_them_locks_a_range() {
     let processes = format!(
         "{{ name = 'a', step = [{{ sql = 'BEGIN' }}, {INCREMENT}, {{ sql = 'COMMIT' }}] }},

@@ -24,6 +24,7 @@ use super::history::{History, Sent};
 use super::index::{Evidence, unique_index};
 use super::keys::{Keys, column_of};
 use super::lookup::{Lookup, mentions};
+use super::selection::assignments;
 use super::statement::{
     is_row_query, locks_rows_of, missing_lock, quote, with_locked_subqueries, with_order,
 };
@@ -330,7 +331,8 @@ impl<'a> Deriver<'a> {
     /// At REPEATABLE READ and above, InnoDB also locks the gaps around the index entries that a
     /// query has searched, unless the query has found its row by a unique key. Two transactions
     /// can hold the same gap, and each then blocks the other's insert. That is possible if the lock
-    /// is meant to keep out new rows, or if the process goes on to insert into the table.
+    /// is meant to keep out new rows, or if the process goes on to add an entry to an index of the
+    /// table. An `UPDATE` of an indexed column adds one, just as an `INSERT` does.
     fn may_deadlock_on_gaps(&self, span: Span<'a>) -> bool {
         let history = self.history;
         let mut levels = history.alike(span.check).map(|sent| history.level(sent));
@@ -340,11 +342,13 @@ impl<'a> Deriver<'a> {
         if !locks_gaps {
             return false;
         }
-        let inserts = history.following(span.check).iter().any(|statement| {
-            let mut writes = statement.writes().into_iter();
-            writes.any(|write| write.verb == Verb::Insert && write.table.matches(&span.table.name))
+        let adds_entry = history.following(span.check).iter().any(|statement| {
+            assignments(statement, &[], &span.table.name).is_none_or(|columns| {
+                let mut columns = columns.iter();
+                columns.any(|set| self.keys.may_change_index(span.table, &set.column))
+            })
         });
-        inserts || !span.has_stale_rows()
+        adds_entry || !span.has_stale_rows()
     }
 
     /// Returns whether `query` has looked up a row of `table` by a unique key, and has found it.

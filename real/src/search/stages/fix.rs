@@ -12,7 +12,7 @@ use super::results::StageResults;
 use super::search::Search;
 use super::serial::SerialRuns;
 use crate::halt::{Discarded, Halt};
-use crate::search::run::{Order, Prefix, Runner, retry};
+use crate::search::run::{Order, Prefix, Processes, Runner, retry};
 
 /// Searches a case with a candidate fix, which the runner applies. The `tolerated` findings may
 /// remain, and so may those that one of them covers (the same kind, on some of its tables and
@@ -70,6 +70,7 @@ pub(crate) fn try_fix(
             }
         }
         // Any fix would hold if the requests were refused, because their token has expired.
+        serial.run_control(runner, Processes::Exchanged)?;
         serial.check_known_turns(runner)?;
         Ok(search.verdict())
     })

@@ -179,3 +179,15 @@ fn a_trial_does_not_hold_if_a_token_expires_after_its_serial_runs() {
     });
     assert!(matches!(result, Err(Halt::Error(ProxyError::Departed(_)))));
 }
+
+#[test]
+fn a_trial_on_servers_that_keep_running_holds_only_after_a_control_run() {
+    let warm = || twice(LOCKED_UPDATE).warm();
+    assert_eq!(warm().try_fix(None, &[]), Verdict::Holds);
+    let expired = Halt::departed("expired".to_owned());
+    let mut runner = warm().halting(every(Control(Exchanged)), expired);
+    let result = runner.with_options(|runner, options| {
+        try_fix(runner, &mut StageResults::new(&options), None, &[])
+    });
+    assert!(matches!(result, Err(Halt::Error(ProxyError::Departed(_)))));
+}
