@@ -387,24 +387,20 @@ fn a_race_that_assumes_a_caller_is_listed_after_the_other_errors() {
 }
 
 #[test]
-fn a_race_under_the_lock_of_its_callers_is_a_note_that_hides_no_error() {
+fn a_race_under_the_lock_of_its_callers_is_for_review_and_hides_no_violation() {
     let mut locked = race_after_read("call award", FindingKind::Lost, Some(10), 20);
     locked.occurrences[0].absent_lock = Some(AbsentLock::OfCallers("the row lock".to_owned()));
     let mut scan = scan_of(vec![locked]);
     let findings = Findings::new(&scan, &Policy::default());
-    assert_eq!(findings.status(), Status::Pass);
+    assert_eq!(findings.status(), Status::Review);
     let text = render(&findings, false);
-    let note = "note: bank.py:20  check-then-update  account differs, unless the row lock prevents";
-    assert!(text.contains(note), "{text}");
-    scan.races.push(race_after_read(
-        "call award",
-        FindingKind::Differs,
-        Some(10),
-        20,
-    ));
+    let line = "1 bank.py:20  check-then-update  account differs, unless the row lock prevents";
+    assert!(text.contains(line) && text.contains("for review"), "{text}");
+    let unlocked = race_after_read("call award", FindingKind::Lost, Some(10), 20);
+    scan.races.push(unlocked);
     assert_eq!(
         Findings::new(&scan, &Policy::default()).status(),
-        Status::Review
+        Status::Fail
     );
 }
 
@@ -683,6 +679,8 @@ fn skipped_calls_are_counted_but_do_not_make_a_scan_inconclusive() {
     assert_eq!(findings.status(), Status::Pass);
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
+        Bounds: pairs with the last 8 requests of a test; quotas of up to 1,024 rows or 1,048,576 requests;
+          work that ends within 2 s of its response
 
         Skipped: 2 direct calls
           2 direct calls: an argument is a model object
@@ -736,6 +734,8 @@ fn the_unchecked_parts_of_a_change_form_one_list() {
     };
     expect![[r#"
         Recorded: 20 requests from 4 tests; 9 writing
+        Bounds: pairs with the last 8 requests of a test; quotas of up to 1,024 rows or 1,048,576 requests;
+          work that ends within 2 s of its response
         Base: 0123456789, the merge base with main
         Routes affected by the change (not raced against requests that only unaffected tests send): POST /a
         Changes that were not checked:
@@ -820,6 +820,8 @@ fn a_pass_states_its_bound_and_its_gaps() {
           bank.py:4           check-then-update  users differs
 
         Recorded: 20 requests from 4 tests; 9 writing
+        Bounds: pairs with the last 8 requests of a test; quotas of up to 1,024 rows or 1,048,576 requests;
+          work that ends within 2 s of its response
         Cost: 48 runs and 5 starts of the server
         Baseline: 1 line matched no finding of this scan. You can delete a line if its race has been fixed,
           and was not merely skipped or excluded.

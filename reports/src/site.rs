@@ -26,8 +26,7 @@ pub enum Level {
     /// The stale read or the statement that relied on it is in the project's own code, or the
     /// source lines of the race are unknown.
     Error,
-    /// The races lie entirely in libraries, or in a function whose callers all hold a lock. This
-    /// never fails a scan.
+    /// The races lie entirely in libraries. This never fails a scan.
     Note,
 }
 

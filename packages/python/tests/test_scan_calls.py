@@ -349,7 +349,7 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
     result, routes, summary = scan("scan_calls", *PYTEST, "django_suite.py")
     assert "9 passed" in result.stdout
     assert routes == {
-        # This is only a note, because of the lock of its caller, whose test comes later.
+        # This is only for review, because of the lock of its caller, whose test comes later.
         "call billing.urls.add_invoice",
         "call billing.management.commands.bill.Command.handle",
         "call billing.urls.send",
@@ -360,7 +360,7 @@ def test_races_of_calls_with_django(scan, real_server):  # noqa: F811
         "call billing.models.Account.deposit",
     }
     assert summary["skipped"] == 0
-    assert re.search("^note: .* the lock that `bill_under_lock` takes", result.stdout, re.M)
+    assert re.search(r"^\d+ .* the lock that `bill_under_lock` takes", result.stdout, re.M)
     assert "billing_account.balance is 5 instead of 10" in result.stdout
 
 
@@ -383,12 +383,12 @@ def test_races_of_calls_with_sqlalchemy(scan, postgres):  # noqa: F811
     result, routes, summary = scan("scan_calls", *arguments, TEST_DATABASE_URL=str(postgres))
     assert "11 passed" in result.stdout
     racy = "restock take take_async take_and_flush take_without_flush Item.add Item.add_stale halve"
-    # `remove` gets only a note, because its caller holds a lock.
+    # `remove` is only for review, because its caller holds a lock.
     racy += " Item.remove"
     assert routes - {"call stock.Item.add_locked"} == {f"call stock.{n}" for n in racy.split()}
     # The lock of `add_locked` gets no blame for its race with `add_stale`.
     # `double` is skipped.
-    assert (summary["skipped"], summary["errors"]) == (1, 8)
+    assert (summary["skipped"], summary["errors"]) == (1, 9)
 
 
 @pytest.mark.long

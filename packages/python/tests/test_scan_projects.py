@@ -174,6 +174,23 @@ def test_a_race_in_an_installed_copy_of_the_project_is_an_error(scan, tmp_path, 
     assert f"\n1 {directory}/bank/urls.py:" in result.stdout
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("name, origin", [("bank", "{}"), ("other", '{"dir_info": {}}')])
+def test_a_race_in_the_users_distribution_is_an_error_without_source(scan, tmp_path, name, origin):
+    project = shutil.copytree(TESTS / "scan_since", tmp_path / "project")
+    (project / "pyproject.toml").write_text(f'[project]\nname = "{name}"\n')
+    installed = shutil.move(project / "src", project / "site-packages")
+    (metadata := installed / "bank-1.dist-info").mkdir()
+    (metadata / "METADATA").write_text("Name: bank\n")
+    (metadata / "RECORD").write_text("bank/urls.py,,\n")
+    (metadata / "direct_url.json").write_text(origin)
+    arguments = ["-m", "rowlock.scan", "-m", "unittest", "tests.suite.Tests.test_visit"]
+    path = python_path_with(installed)
+    result, routes, _ = scan(project, *arguments, on="sim:postgres", PYTHONPATH=path)
+    assert (result.returncode, routes) == (1, {"/visit"})
+    assert "\n1 site-packages/bank/urls.py:" in result.stdout
+
+
 NESTED_SUITES = """
 import unittest
 from rowlock import scan

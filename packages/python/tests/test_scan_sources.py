@@ -115,6 +115,31 @@ def test_an_installed_file_belongs_to_the_project_that_has_its_source(project, f
     assert sources.of_file(f"{project}/.tox/lib/site-packages/bank/jobs.py") is expected
 
 
+@pytest.mark.parametrize(
+    "build_file, origin, installer, expected",
+    [
+        ('[project]\nname = "My-Bank"', "{}", "pip", Source.APPLICATION),
+        ('[project]\nname = "shop"', '{"dir_info": {}}', "pip", Source.APPLICATION),
+        ('[project]\nname = "shop"', '{"dir_info": {}}', "conda", Source.LIBRARY),
+        ('[project]\nname = "shop"', '{"archive_info": {}}', "pip", Source.LIBRARY),
+        ('[project]\nname = "shop"\n[[index]]\nname = "my-bank"', "{", "pip", Source.LIBRARY),
+    ],
+)
+def test_an_installed_file_belongs_to_the_project_that_has_its_distribution(
+    project, monkeypatch, build_file, origin, installer, expected
+):
+    (project / "pyproject.toml").write_text(build_file)
+    packages = project / ".tox/test/site-packages"
+    (metadata := packages / "my_bank-1.dist-info").mkdir(parents=True)
+    (metadata / "METADATA").write_text("Name: my_bank\n")
+    (metadata / "RECORD").write_text("bank/jobs.py,,\n")
+    (metadata / "INSTALLER").write_text(installer)
+    (metadata / "direct_url.json").write_text(origin)
+    monkeypatch.syspath_prepend(packages)
+    monkeypatch.setattr(sources, "_OWN_FILES", sources._own_files(str(project)))
+    assert sources.of_file(f"{packages}/bank/jobs.py") is expected
+
+
 def test_a_module_whose_assertions_pytest_has_rewritten_is_no_test(project, monkeypatch):
     module = types.ModuleType("jobs")
     vars(module).update({"__file__": f"{project}/shop/jobs.py", "@pytest_ar": pytest})

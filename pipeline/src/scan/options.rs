@@ -113,8 +113,8 @@ pub trait ScanObserver: Sync {
     fn update(&self, _progress: ScanProgress) {}
 
     /// Is called once for each new error, after the search of the race that has found it and before
-    /// fixes are tried. The final report will contain it too, although as a note if a later test shows
-    /// that the callers of a function hold a lock. It is not called in a scan of a pull request,
+    /// fixes are tried. The final report will contain it too, although only for review if a later test
+    /// shows that the callers of a function hold a lock. It is not called in a scan of a pull request,
     /// where it is not yet known whether the error is new.
     fn found(&self, _race: &RaceReport, _occurrence: &Occurrence) {}
 

@@ -147,8 +147,7 @@ impl PullRequest<'_, '_> {
         }
         let notes = &recording.notes;
         let raced = results(recording)?;
-        let files = self.base.change.files.iter().map(|file| file.path.clone());
-        self.evidence.set_head(&raced.report.races, files.collect());
+        self.evidence.set_head(&raced.report.races);
         // Each new race is repeated, even if a race of another test seems to explain its finding.
         let mut open = Evidence::default().open_races(&raced.report);
         open.retain(|race| !first_open.contains(race));

@@ -63,7 +63,7 @@ fn reads<'a>(finding: &Finding<'a>) -> BTreeSet<Option<Read<'a>>> {
 /// definite violation is never merged into a finding that only needs review, nor an error into a
 /// note.
 pub(super) fn join(mut findings: Vec<Finding<'_>>) -> Vec<Finding<'_>> {
-    let is_violation = |finding: &Finding<'_>| finding.occurrence.finding.kind.is_violation();
+    let is_violation = |finding: &Finding<'_>| finding.occurrence.assessment().kind.is_violation();
     findings.sort_by_cached_key(|finding| {
         (
             !is_violation(finding),

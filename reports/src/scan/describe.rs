@@ -154,7 +154,7 @@ pub(super) fn short_form(
 /// If an error has the verdict `review`, says what that means for its fix and for the exit code.
 /// The title cannot show this, since it begins with `error` for both verdicts.
 fn review(finding: &Finding<'_>, option_prefix: &str) -> Option<String> {
-    if !is_for_review(Some(&finding.occurrence.finding)) {
+    if !is_for_review(Some(&finding.occurrence.assessment())) {
         return None;
     }
     let mut text =
@@ -213,9 +213,6 @@ pub(super) fn installation_advice(finding: &Finding<'_>) -> Option<&'static str>
 /// Renders the title of a note, followed by its [`installation_advice`] if it has one. Each line
 /// ends with a newline.
 pub(super) fn note_heading(note: &Finding<'_>, options: &RenderOptions) -> String {
-    if !note.is_in_libraries() {
-        return format!("note: {}\n", columns(note).join("  "));
-    }
     let mut out = title(note) + "\n";
     if let Some(advice) = installation_advice(note) {
         out += &paragraph(&format!("  {advice}"), Style::new(), options);

@@ -121,7 +121,7 @@ impl<'a> Finding<'a> {
             occurrence,
             others: all.collect(),
             status: match occurrence.level() {
-                Level::Error => fail_on.status(Some(&occurrence.finding)),
+                Level::Error => fail_on.status(Some(&occurrence.assessment())),
                 Level::Note => Status::Pass,
             },
             number: None,

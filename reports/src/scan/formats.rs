@@ -228,7 +228,7 @@ fn finding_object(finding: &Finding<'_>, is_accepted: bool) -> String {
         number: finding.number,
         rule: rule_name(finding),
         message: describe::message(finding),
-        verdict: verdict(occurrence.finding.kind),
+        verdict: verdict(occurrence.assessment().kind),
         keys: FindingKeys::new(&occurrence.finding, entry),
         other_keys: other_entries.map(ToString::to_string).collect(),
         fails: !is_accepted && !finding.status.is_success(),

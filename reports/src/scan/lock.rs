@@ -5,7 +5,7 @@
 //!
 //! | The lock belongs to | The finding is |
 //! | --- | --- |
-//! | All callers of the function in the tests | A note, if that lock can stop the other request |
+//! | All callers of the function in the tests | For review, if that lock can stop the other request |
 //! | A fake Redis, of which each process has a copy | For review |
 //! | Possibly a caller that no test runs | An error |
 

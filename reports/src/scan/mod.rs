@@ -9,6 +9,7 @@
 mod account;
 mod answers;
 mod basis;
+pub mod bounds;
 mod calls;
 mod causes;
 mod change;
@@ -205,7 +206,7 @@ pub struct RaceReport {
 /// How many writes of a request fail, are rolled back or match no row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Uncommitted {
-    /// The request commits a write to each table to which it sends one.
+    /// The request commits each write that it sends.
     Nothing,
     /// The request commits other writes. The application may have refused it and logged the refusal,
     /// or may have accepted it and found no row for an optional write.
@@ -373,12 +374,22 @@ impl Occurrence {
     }
 
     /// Returns whether this violation is reported as an error, or only as a note because it lies
-    /// entirely in libraries, or in a function whose callers all hold a lock.
+    /// entirely in libraries.
     pub fn level(&self) -> Level {
-        if self.is_in_library() || matches!(self.absent_lock, Some(AbsentLock::OfCallers(_))) {
+        if self.is_in_library() {
             Level::Note
         } else {
             Level::Error
+        }
+    }
+
+    /// Returns the finding that decides whether this violation fails the scan. If all callers of the
+    /// function hold a lock, it is one for review, because the scan does not know which rows that lock
+    /// protects.
+    fn assessment(&self) -> finding::Finding {
+        match self.absent_lock {
+            Some(AbsentLock::OfCallers(_)) => finding::Finding::of(FindingKind::Differs),
+            _ => self.finding.clone(),
         }
     }
 

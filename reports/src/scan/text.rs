@@ -9,7 +9,7 @@ use anstyle::Style;
 use super::account::{Account, Unit};
 use super::describe::{self, some_of, titled_list};
 use super::findings::{cut, skip};
-use super::{Finding, Findings, Level, Occurrence, RaceReport, Reason, ScanReport};
+use super::{Finding, Findings, Level, Occurrence, RaceReport, Reason, ScanReport, bounds};
 use crate::check::detail::paragraph;
 use crate::layout::{padding, pluralize, width, with_separators};
 use crate::policy::FailOn;
@@ -239,6 +239,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     // errors.
     if !is_unrecorded && (is_verbose || findings.of_level(Level::Error).next().is_none()) {
         lines.push(recorded(scan));
+        lines.extend(findings.raced().next().map(|_| bounds::line(scan)));
     }
     lines.extend(is_verbose.then(|| cost(scan)));
     if let Some(change) = &scan.change {

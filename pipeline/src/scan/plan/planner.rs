@@ -135,6 +135,16 @@ pub(crate) fn owns(shard: Option<Shard>, identity: &str) -> bool {
     shard.is_none_or(|shard| shard.owns(hash))
 }
 
+/// Returns whether this shard races a request against its copies. In the scan of a pull request, all
+/// requests to one `endpoint` belong to the same shard, because no shard could otherwise tell that the
+/// application has refused all of them.
+pub(crate) fn owns_copies(options: &ScanOptions, endpoint: &str, identity: &str) -> bool {
+    match options.since {
+        Some(_) => owns(options.shard, endpoint),
+        None => owns(options.shard, identity),
+    }
+}
+
 fn race(test: &Origin, requests: &[&Arc<Captured>], opponent: Opponent, identity: &str) -> Race {
     let routes = Vec::from_iter(requests.iter().map(|request| request.endpoint()));
     let is_call = [0, requests.len() - 1].map(|at| requests[at].is_call());
@@ -266,7 +276,7 @@ impl<'a> Planner<'a> {
         let Candidate { request, usage } = candidate;
         let mut work = Vec::new();
         let identity = identity(request, usage);
-        if !owns(self.options.shard, &identity) {
+        if !owns_copies(self.options, &request.endpoint(), &identity) {
             return work;
         }
         let race = race(test, &[request], Opponent::Copy, &identity);
@@ -793,6 +803,21 @@ pub(crate) mod tests {
         joined.sort();
         all.sort();
         assert_eq!(joined, all);
+    }
+
+    #[test]
+    fn one_shard_has_all_requests_to_a_route_of_a_pull_request() {
+        let counts = ["1/2", "2/2"].map(|shard| {
+            let options = ScanOptions {
+                shard: Some(shard.parse().unwrap()),
+                since: Some("main".to_owned()),
+                ..ScanOptions::default()
+            };
+            let identities = (0..16).map(|at| format!("POST /pay {at}"));
+            let own = identities.filter(|identity| owns_copies(&options, "POST /pay", identity));
+            own.count()
+        });
+        assert!(matches!(counts, [16, 0] | [0, 16]), "{counts:?}");
     }
 
     #[test]

@@ -5,16 +5,13 @@
 //! commits its writes (see `Standing`). Otherwise this module chooses *substitutes* from the group,
 //! and their tests run again. The evidence comes from the race, so that no recorder has to follow
 //! transactions.
-//!
-//! The writes are compared only by their tables. A refused withdrawal that commits just
-//! `wallet.last_seen` therefore stands for a similar one that also commits `wallet.balance`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_reports::scan::{Opponent, RaceReport, Reason, ScanReport};
 
 use super::notes::{Note, Notes};
-use super::planner::{Need, describe_race, owns};
+use super::planner::{Need, describe_race, owns_copies};
 use crate::scan::options::ScanOptions;
 use crate::scan::request::capture::{Impact, NoteId, Rank, Role, Standing, Test};
 
@@ -324,7 +321,7 @@ impl Selection {
                 (None, Some(obstacle)) if usable == 0 => (members[0], obstacle),
                 (None, _) => continue,
             };
-            if owns(options.shard, identity) {
+            if owns_copies(options, &first.endpoint, identity) {
                 let origin = &notes.tests[test].origin;
                 let routes = vec![first.endpoint.clone()];
                 let race =

@@ -6,12 +6,10 @@
 //! both.
 //!
 //! There are two exceptions. If an old race is still reported at its own line, it cannot also
-//! explain a second finding at another line in a changed file. And if the finding's own test has no
-//! race on the base, a race from another test explains it only if the same query has gone stale in
-//! both.
+//! explain a second finding at another line. And if the finding's own test has no race on the base,
+//! a race from another test explains it only if the same query has gone stale in both.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind, Subject};
@@ -43,8 +41,6 @@ pub(super) struct Evidence {
     /// For each violation in the pull request's code, the routes of its race and the source line at
     /// which it is reported. That line is identified by its text and its function; see [`line()`].
     current_lines: BTreeSet<(BTreeSet<String>, String)>,
-    /// The paths of the changed files, from the top of the repository.
-    changed_files: Vec<PathBuf>,
     /// The table and column names of the pull request's database and of the base commit's.
     pub(super) vocabularies: Vec<Arc<Vocabulary>>,
     /// The routes of each race whose search was completed on the base commit.
@@ -89,9 +85,8 @@ pub(super) fn was_repeated(requests: &[NoteId], on_base: &Raced) -> bool {
 }
 
 impl Evidence {
-    /// Stores the results for the pull request's code, and the files that it changes.
-    pub(super) fn set_head(&mut self, races: &[RaceReport], changed_files: Vec<PathBuf>) {
-        self.changed_files = changed_files;
+    /// Stores the results for the pull request's code.
+    pub(super) fn set_head(&mut self, races: &[RaceReport]) {
         for report in races {
             let lines = report.occurrences.iter().filter_map(line);
             self.current_lines
@@ -255,19 +250,15 @@ impl Evidence {
                 || old.site.rule == Rule::Deadlock
                 || old.finding.kind != occurrence.finding.kind
         });
-        let is_in_changed_file = occurrence.site.line().is_some_and(|frame| {
-            self.changed_files
-                .iter()
-                .any(|file| file.ends_with(&frame.path))
-        });
         // An old race that is still reported at its own line cannot also explain a finding at
-        // another line in a changed file. For example, a new quota and an old check for duplicates
-        // both leave one row too many.
+        // another line. For example, a new quota and an old check for duplicates both leave one row
+        // too many. The file of the new line need not have changed, since a view may only have begun
+        // to call it.
         let is_another_race = |(old_race, old): &&(Race, Occurrence)| {
-            let other = line(old).filter(|other| Some(other) != line(occurrence).as_ref());
-            is_in_changed_file
-                && other
-                    .is_some_and(|other| self.current_lines.contains(&(routes(old_race), other)))
+            let lines = line(old).zip(line(occurrence));
+            lines.is_some_and(|(other, own)| {
+                other != own && self.current_lines.contains(&(routes(old_race), other))
+            })
         };
         let related = related.filter(|old| !is_another_race(old));
         Vec::from_iter(related.map(|(_, old)| self.without_changed_names(&old.finding)))
@@ -501,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn a_race_that_is_still_there_does_not_excuse_another_in_the_changed_code() {
+    fn a_race_that_is_still_there_does_not_excuse_another_whether_or_not_its_file_has_changed() {
         let at = |code: &str| {
             let mut report = race("a twice n");
             let frame = source_frame("views.py".to_owned(), code, 1, None).unwrap();
@@ -510,7 +501,7 @@ mod tests {
         };
         let judge = |head: &[RaceReport]| {
             let mut evidence = Evidence::default();
-            evidence.set_head(head, vec!["shop/views.py".into()]);
+            evidence.set_head(head);
             ages(evidence, head, at("exists()"))
         };
         assert_eq!(

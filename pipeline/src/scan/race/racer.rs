@@ -637,9 +637,10 @@ impl RaceAttempt<'_> {
 fn uncommitted(turn: &KnownTurn, serial: &[Participant]) -> Uncommitted {
     let of_process = |process: &Participant| {
         let is_achieved = |(_, table): &(_, String)| process.summary.has_achieved_write(table);
+        let is_futile = |(_, table): &(_, String)| process.summary.has_futile_write(table);
         if process.writes == 0 {
             Uncommitted::Everything
-        } else if turn.targets.iter().all(is_achieved) {
+        } else if turn.targets.iter().all(is_achieved) && !turn.targets.iter().any(is_futile) {
             Uncommitted::Nothing
         } else if turn.targets.iter().any(is_achieved) {
             Uncommitted::Part
@@ -827,6 +828,15 @@ mod tests {
                 }],
                 ..exchange
             };
+            // This one commits another write to the same table instead.
+            let mut visiting = process.clone();
+            let visit = Exchange {
+                sql: "UPDATE seat SET last_seen = now()",
+                ..log
+            };
+            visiting.summary.record(&visit, Dialect::Postgres);
+            let expected = if is_uncommitted { Part } else { Nothing };
+            assert_eq!(uncommitted(&turn, &[visiting]), expected, "{script}");
             process.summary.record(&log, Dialect::Postgres);
             let expected = if is_uncommitted {
                 (Everything, Part)

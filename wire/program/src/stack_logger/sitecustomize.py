@@ -31,7 +31,7 @@ COMMON_NAMES = ("databases", "mysql", "playhouse", "pony", "tortoise")
 # The parts of Django that send statements of their own, such as those for users and sessions.
 SENDERS = ("django.contrib.", "django.forms.", "django.views.")
 
-# The files that packages have installed in each directory of `sys.path`.
+# The results of `installed_files`, by its arguments.
 INSTALLED = {}
 
 # The results of `source_of` and `reported_path`, by their argument.
@@ -40,6 +40,12 @@ REPORTED_PATHS = {}
 
 # The files at the top of a project that can be installed.
 BUILD_FILES = ("pyproject.toml", "setup.py")
+
+# The files that can give a project its name, and a pattern for that name. Once they have been read,
+# `DECLARED` has one element, which is the set of those names.
+NAMING_FILES = (*BUILD_FILES, "setup.cfg")
+DECLARED = []
+DECLARED_NAME = r"""(?m)(?:^|setup\()\s*name\s*=\s*["']?([\w.-]+)"""
 
 # The ORMs, by the start of the names of their modules. A cursor of Django takes only raw SQL.
 ORMS = (("django.db.models.", "django"), ("sqlalchemy.", "sqlalchemy"))
@@ -119,16 +125,51 @@ def callers():
         frame = frame.f_back
 
 
-def installed_files(directory):
-    if directory not in INSTALLED:
-        files = INSTALLED[directory] = set()
+def read_text(path):
+    """Returns the contents of a file, or an empty string if it cannot be read."""
+    if not os.access(path, os.R_OK):
+        return ""
+    # Use `io.open`, because a test may have replaced the built-in `open` with a mock.
+    with io.open(path, encoding="utf-8", errors="replace") as file:  # noqa: UP020
+        return file.read()
+
+
+def is_own(metadata):
+    """Returns whether a `.dist-info` directory belongs to one of the user's own distributions.
+
+    Such a distribution has the name that the project declares, or was installed from a local
+    directory. The scan applies the same rule to direct calls, in `rowlock._scan.sources`.
+    """
+    import json
+    import re
+
+    def canonical(name):
+        return re.sub(r"[-_.]+", "_", name).lower()
+
+    if not DECLARED:
+        files = (root + "/" + name for root in source_directories()[:1] for name in NAMING_FILES)
+        names = (re.search(DECLARED_NAME, read_text(file)) for file in files)
+        DECLARED.append({canonical(name.group(1)) for name in names if name})
+    if canonical(os.path.basename(metadata).partition("-")[0]) in DECLARED[0]:
+        return True
+    # PEP 610 defines this file. Conda keeps the one from the machine that has built a package.
+    try:
+        is_local = "dir_info" in json.loads(read_text(metadata + "/direct_url.json") or "{}")
+    except (TypeError, ValueError):
+        return False
+    return is_local and read_text(metadata + "/INSTALLER").strip() != "conda"
+
+
+def installed_files(directory, only_own=False):
+    """Returns the files that all distributions, or only the user's own, have in a directory."""
+    if (directory, only_own) not in INSTALLED:
+        files = INSTALLED[directory, only_own] = set()
         for name in os.listdir(directory) if os.access(directory + "/.", os.R_OK) else ():
-            record = os.path.join(directory, name, "RECORD")
-            if name.endswith(".dist-info") and os.access(record, os.R_OK):
-                # Use `io.open`, because a test may have replaced the built-in `open` with a mock.
-                with io.open(record, encoding="utf-8", errors="replace") as lines:  # noqa: UP020
-                    files.update(line.rsplit(",", 2)[0] for line in lines)
-    return INSTALLED[directory]
+            metadata = os.path.join(directory, name)
+            if name.endswith(".dist-info") and (not only_own or is_own(metadata)):
+                lines = read_text(metadata + "/RECORD").splitlines()
+                files.update(line.rsplit(",", 2)[0] for line in lines)
+    return INSTALLED[directory, only_own]
 
 
 def installed_name(path):
@@ -159,12 +200,17 @@ def source_directories():
 
 
 def source_of(path):
-    """Returns the file of the project from which a file was installed, as by `pip install .`."""
+    """Returns the file of the project from which a file was installed, as by `pip install .`.
+
+    For a file of one of the user's own distributions whose source is elsewhere, that is `path`.
+    """
     if path not in SOURCES:
         name = installed_name(path)
         directories = source_directories() if name else ()
         files = (directory + "/" + name for directory in directories)
-        SOURCES[path] = next((f for f in files if f != path and os.access(f, os.R_OK)), None)
+        is_of_user = name and name in installed_files(path[: -len(name) - 1], only_own=True)
+        sources = (f for f in files if f != path and os.access(f, os.R_OK))
+        SOURCES[path] = next(sources, path if is_of_user else None)
     return SOURCES[path]
 
 
@@ -246,8 +292,8 @@ def current_origin():
             if not own:
                 packaged.append(entry)
         elif source_of(path):
-            # This is an installed copy of a project file whose source has changed since. A report
-            # treats a line in site-packages as the project's own only if `library` is not set.
+            # This is an installed copy of a project file whose source has changed or is unknown. A
+            # report treats a line in site-packages as the project's only if `library` is not set.
             library = library if own else None
             own.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:

@@ -1,15 +1,19 @@
 """Classifies source files as belonging to the application, to its tests, or to a library.
 
 This module runs while a test has its mocks in place. So it uses nothing but the methods of strings,
-and the system calls in `posix`, which a mock of `os` does not replace.
+and the system calls in `posix`, which a mock of `os` does not replace. The only exception is
+`_own_files`, which runs at import time.
 """
 
 from __future__ import annotations
 
 import enum
 import functools
+import importlib.metadata
+import json
 import os
 import posix
+import re
 import sys
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -23,6 +27,8 @@ _LIBRARIES = tuple(
 )
 # The files that mark the root directory of an installable Python project.
 _BUILD_FILES = ("pyproject.toml", "setup.py")
+# Matches the name that a build file or ``setup.cfg`` gives its project.
+_DECLARED_NAME = re.compile(r"""(?:^|setup\()\s*name\s*=\s*["']?([\w.-]+)""", re.MULTILINE)
 # Linux follows this many symbolic links in a path, and then assumes a loop.
 _LINKS_MAX = 40
 
@@ -158,12 +164,49 @@ def _is_library(path: str) -> bool:
 
 
 def _source_of(path: str) -> str | None:
-    """Returns the file of the project from which a file was installed, as by ``pip install .``."""
+    """Returns the file of the project from which a file was installed, as by ``pip install .``.
+
+    For one of the `_own_files` whose source is elsewhere, the result need not exist.
+    """
     _, is_installed, name = path.rpartition("-packages/")
     if not is_installed or name.startswith("rowlock/"):
         return None
     files = (f"{each}/{name}" for each in _source_directories(_PROJECT))
-    return next((file for file in files if file != path and _exists(file)), None)
+    assumed = f"{_PROJECT}/{name}" if name in _OWN_FILES else None
+    return next((file for file in files if file != path and _exists(file)), assumed)
+
+
+def _own_files(start: str) -> frozenset[str]:
+    """Returns the installed files of the user's own distributions, such as ``shop/views.py``.
+
+    Such a distribution has the name that the project around `start` declares, or was installed from
+    a local directory. The stack logger has a copy of this rule too; see `_source_directories`.
+    """
+    names = set()
+    for root in _source_directories(start)[:1]:
+        for file in (*_BUILD_FILES, "setup.cfg"):
+            if _exists(f"{root}/{file}"):
+                with open(f"{root}/{file}", encoding="utf-8", errors="replace") as source:
+                    names.update(map(_canonical, _DECLARED_NAME.findall(source.read())[:1]))
+    own = (each for each in importlib.metadata.distributions() if _is_own(each, names))
+    records = (each.read_text("RECORD") or "" for each in own)
+    return frozenset(line.rsplit(",", 2)[0] for record in records for line in record.splitlines())
+
+
+def _canonical(name: str) -> str:
+    return re.sub(r"[-_.]+", "_", name).lower()
+
+
+def _is_own(distribution: importlib.metadata.Distribution, names: set[str]) -> bool:
+    try:
+        # PEP 610 defines this file. Conda keeps the one from the machine that has built a package.
+        origin = json.loads(distribution.read_text("direct_url.json") or "{}")
+        if "dir_info" in origin and (distribution.read_text("INSTALLER") or "").strip() != "conda":
+            return True
+        return bool(names) and _canonical(distribution.metadata["Name"] or "") in names
+    except (KeyError, OSError, TypeError, ValueError):
+        # The metadata is damaged, which does not keep Python from importing the package.
+        return False
 
 
 @functools.cache
@@ -213,3 +256,6 @@ def _imports_test_library(variables: dict[str, Any]) -> bool:
         if any(is_in(module, _TEST_LIBRARIES) for module in modules):
             return True
     return False
+
+
+_OWN_FILES = _own_files(_PROJECT)

@@ -16,6 +16,7 @@ use rowlock_oracle::{KnownTurn, TurnPosition};
 use rowlock_program::shell_word;
 use rowlock_real::proxy::Swap;
 use rowlock_reports::layout::pluralize;
+use rowlock_reports::scan::bounds::WINDOW;
 use rowlock_reports::scan::{Opponent, Race};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -28,9 +29,6 @@ use crate::scan::rows::generated::keep_secrets;
 use crate::scan::rows::shape::Usage;
 use crate::scan::rows::state::State;
 use crate::shard::Shard;
-
-/// The number of earlier requests of its test with which a request is paired, at most.
-const WINDOW: usize = 8;
 
 /// The maximum number of similar races between two requests that come from one test and have the
 /// same route. More than one is useful because such requests differ in their arguments, as two

@@ -12,18 +12,11 @@
 use std::collections::BTreeMap;
 
 use rowlock_model::{Dialect, Row, Value};
+use rowlock_reports::scan::bounds::{COPIES_IN_SEARCH, HORIZON};
 
 use super::script::Script;
 use super::trend::{Trend, is_time};
 use crate::scan::rows::changes::TableChange;
-
-/// The maximum number of repetitions of a request for which the value of a counter or a sum is
-/// extrapolated, while the scan searches for a limit such as a quota.
-const HORIZON: u64 = 1 << 20;
-
-/// The maximum number of requests whose inserted rows are simulated while the scan searches for a
-/// limit such as a quota.
-const COPIES_IN_SEARCH: u64 = 1 << 10;
 
 /// The maximum number of extrapolated rows that are inserted into any one initial database.
 const ROWS_MAX: u64 = 1 << 14;
