@@ -416,11 +416,10 @@ pub(crate) fn parse_max_memory(memory: Option<&str>) -> Result<Limits, Failure> 
 
 /// Parses the value of an `option` such as `--max-time` into milliseconds.
 pub(crate) fn parse_time_ms(option: &str, time: &str) -> Result<u64, Failure> {
-    parse_milliseconds(time).ok_or_else(|| {
-        Failure::Usage(format!(
-            "{option} {time}: expected a duration such as 500ms, 30s or 5min"
-        ))
-    })
+    match rowlock_pipeline::run::parse_duration(time) {
+        Ok(duration) => Ok(duration.as_millis() as u64),
+        Err(error) => Err(Failure::Usage(format!("{option}: {error}"))),
+    }
 }
 
 /// Parses a size such as `8G`, `512M`, `64K` or a plain number of bytes. Units are powers of 1024.
@@ -431,19 +430,6 @@ fn parse_bytes(text: &str) -> Option<u64> {
         "K" | "KB" | "KIB" => 1 << 10,
         "M" | "MB" | "MIB" => 1 << 20,
         "G" | "GB" | "GIB" => 1 << 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
-}
-
-/// Parses a duration such as `500ms`, `30s`, `5min` or `1h` into milliseconds.
-fn parse_milliseconds(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit: u64 = match &text[digits.len()..] {
-        "ms" => 1,
-        "s" => 1_000,
-        "min" | "m" => 60_000,
-        "h" => 3_600_000,
         _ => return None,
     };
     digits.parse::<u64>().ok()?.checked_mul(unit)
@@ -461,8 +447,9 @@ mod tests {
         assert_eq!(parse_bytes("7"), Some(7));
         assert_eq!(parse_bytes("many"), None);
         assert_eq!(parse_bytes("99999999999G"), None);
-        assert_eq!(parse_milliseconds("5min"), Some(300_000));
-        assert_eq!(parse_milliseconds("5"), None);
+        assert_eq!(parse_time_ms("--max-time", "5min").ok(), Some(300_000));
+        assert_eq!(parse_time_ms("--max-time", "5m").ok(), Some(300_000));
+        assert_eq!(parse_time_ms("--max-time", "5").ok(), None);
     }
 
     #[test]

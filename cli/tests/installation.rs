@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 
 use crate::rowlock_command;
 
@@ -28,6 +29,43 @@ fn install_postgres(prefix: &Path, version: &str) {
         fs::write(&program, script).unwrap();
         fs::set_permissions(program, fs::Permissions::from_mode(0o755)).unwrap();
     }
+}
+
+#[test]
+fn provision_asks_only_debian_for_its_suites() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    fs::write(path("os-release"), "ID=ubuntu\nID_LIKE=debian\n").unwrap();
+    for (name, body) in [
+        ("apt-get", "echo apt-get was called >&2; exit 1"),
+        ("micromamba", r#"echo "$@"; mkdir "$7""#),
+    ] {
+        fs::write(path(name), format!("#!/bin/sh\n{body}\n")).unwrap();
+        fs::set_permissions(path(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let provision = |name: &str| {
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../provision");
+        let mut command = Command::new(script);
+        command.env(
+            "PATH",
+            format!("{}:/usr/bin:/bin", directory.path().display()),
+        );
+        command.env("ROWLOCK_SERVERS", path("servers"));
+        command.env("ROWLOCK_TEST_OS_RELEASE", path("os-release"));
+        let output = command.arg(name).output().unwrap();
+        (
+            output.status.success(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    };
+    // No machine has this version.
+    let (is_ready, log) = provision("postgres-99");
+    assert!(
+        is_ready && log.contains("conda-forge postgresql=99"),
+        "{log}"
+    );
+    let (is_ready, log) = provision("mysql-tests");
+    assert!(!is_ready && log.contains("only on Debian"), "{log}");
 }
 
 #[test]

@@ -59,6 +59,35 @@ fn sarif_points_at_the_steps_of_a_scenario() {
 }
 
 #[test]
+fn every_sarif_result_has_a_location() {
+    let directory = TempDir::new().unwrap();
+    let script = shell_command("UPDATE counter SET n = 1");
+    let result = |program: &[&str]| {
+        let mut command = crate::rowlock_command();
+        command
+            .current_dir(&directory)
+            .env_remove("GITHUB_WORKSPACE");
+        command.args(["run", "--format", "sarif", "--setup"]);
+        command.arg("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)");
+        command.args(["--at-end", "SELECT '{0}' FROM counter WHERE n <> 2", "--"]);
+        let output = command.args(program).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let log: Value = serde_json::from_slice(&output.stdout).unwrap();
+        log["runs"][0]["results"][0].clone()
+    };
+    let uri = |program: &[&str]| {
+        result(program)["locations"][0]["physicalLocation"]["artifactLocation"]["uri"].clone()
+    };
+    assert_eq!(uri(&["sh", "-c", &script]), "sh");
+    fs::write(directory.path().join("rowlock.toml"), "").unwrap();
+    assert_eq!(uri(&["sh", "-c", &script]), "rowlock.toml");
+    fs::write(directory.path().join("worker.sh"), &script).unwrap();
+    assert_eq!(uri(&["sh", "worker.sh"]), "worker.sh");
+    let message = result(&["sh", "worker.sh"])["message"].to_string();
+    assert!(message.contains("{{0}}"), "{message}");
+}
+
+#[test]
 fn json_has_the_line_of_each_step() {
     let directory = TempDir::new().unwrap();
     fs::write(directory.path().join("a.toml"), STEPS).unwrap();

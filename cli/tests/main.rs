@@ -19,6 +19,7 @@ mod hostile;
 mod html_option;
 #[cfg(target_os = "linux")]
 mod idle;
+mod input_files;
 mod installation;
 mod isolation;
 mod locations;

@@ -562,7 +562,7 @@ fn the_library_loads_migrations() {
 
 #[test]
 fn an_archive_or_a_url_in_place_of_a_file_is_explained() {
-    let directory = project(&[("app.dump", "PGDMP\u{1}")]);
+    let directory = project(&[("app.dump", "PGDMP\u{1}\u{10}\0")]);
     assert_contains(
         &rowlock(&directory, &["locks", "--setup", "app.dump", "SELECT 1"], 2),
         "pg_restore",

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use rowlock_reports::Diagnostic;
 use rowlock_reports::policy::Entry;
+use rowlock_scenarios::files::FileKind;
 use rowlock_scenarios::format::{Format, LaterVersion};
 
 use crate::input::read_source;
@@ -44,7 +45,7 @@ impl Baseline {
     /// Fails if the file cannot be read, is of another version, or has a line that is not an entry.
     pub fn read(path: &Path) -> Result<Baseline, Failure> {
         let source = if path.exists() {
-            read_source(path)
+            read_source(path, FileKind::Settings)
         } else {
             Ok(Source::new("", INTRODUCTION))
         };
@@ -56,9 +57,8 @@ impl Baseline {
         let mut baseline = Baseline::default();
         let mut has_version = false;
         let mut comments = String::new();
-        let text = source.text.trim_start_matches('\u{feff}');
-        let mut end = source.text.len() - text.len();
-        for line in text.split_inclusive('\n') {
+        let mut end = 0;
+        for line in source.text.split_inclusive('\n') {
             let start = end;
             end += line.len();
             let line = line.trim_end();

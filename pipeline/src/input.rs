@@ -4,17 +4,23 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use rowlock_model::redact;
-use rowlock_scenarios::files::{self, Project, VisitedDirectories};
+use rowlock_scenarios::files::{self, FileKind, Project, VisitedDirectories, has_extension};
 use rowlock_scenarios::scenario::default_isolation;
 use rowlock_scenarios::setup::{self, Setup};
 use rowlock_scenarios::versions;
 
 use crate::report::Diagnostic;
 use crate::run::{Case, Failure, FileError, Scenario, ScheduleFile, Source};
-use crate::{DatabaseName, DbError, DefaultVersions, Dialect, Isolation, ServerVersion};
+use crate::{
+    DatabaseName, DbError, DefaultVersions, Dialect, Isolation, Limits, ServerVersion, supervise,
+};
+
+/// The size of the copies of a file in all its diagnostics together, in bytes.
+const DIAGNOSED_BYTES_MAX: usize = 16 << 20;
 
 /// Selects cases by database, isolation level and variant. An empty list matches everything.
 #[derive(Clone, Debug, Default)]
@@ -83,7 +89,7 @@ pub fn load_each_scenario(
     let defaults = default_versions()?;
     let read = |file: &Path, source: Source| {
         on_versions(&filter.databases, defaults, |defaults| {
-            if file.extension().is_none_or(|e| e != "spec") {
+            if !has_extension(file, &["spec"]) {
                 let scenario =
                     Scenario::parse_at_levels(source.clone(), defaults, &filter.isolations)?;
                 // A setup can come from other files. Consecutive cases usually share it.
@@ -127,33 +133,41 @@ pub fn load_each_scenario(
 /// Reads a scenario from standard input. Its name has no directory, so its paths start at the working
 /// directory, and its programs run there.
 fn read_standard_input() -> Result<Source, Box<Diagnostic>> {
-    let source = read_source(Path::new("/dev/stdin"))?;
+    let source = read_source(Path::new("/dev/stdin"), FileKind::Scenario)?;
     Ok(Source::new("<scenario>", &*source.text))
 }
 
 /// Reads a scenario or a schedule file. If the file is evidently something else, such as SQL or a
 /// program, returns a single error that says so, instead of a syntax error for each of its lines.
 fn read_input(file: &Path) -> Result<Source, Box<Diagnostic>> {
-    let source = read_source(file);
-    let extension = file.extension().and_then(|e| e.to_str());
+    let kind = if has_extension(file, &["toml", "spec"]) {
+        FileKind::Scenario
+    } else {
+        FileKind::Schedule
+    };
+    let problem = |message: &str| Box::new(Diagnostic::file(file.display().to_string(), message));
+    let source = read_text(file, kind);
     let is_input = match &source {
-        _ if matches!(extension, Some("toml" | "spec" | "schedule")) => true,
+        _ if has_extension(file, &["toml", "spec", "schedule"]) => true,
         Ok(source) => is_schedule(source) || resembles_scenario(&source.text),
-        // A file that is readable but is not UTF-8 text, such as a compiled program, is not an
-        // input file. Any other read error is reported as it is.
-        Err(_) => !file.is_file() || files::read_named(file).is_err(),
+        // A file that is readable but is not text, such as a compiled program, is not an input
+        // file. Any other read error is reported as it is.
+        Err(error) => !file.is_file() || error.kind() != io::ErrorKind::InvalidData,
     };
-    let message = match extension {
-        _ if is_input => return source,
-        Some("sql") => {
-            "this is not a scenario file; name it as the `setup_file` of one, or use `rowlock run --setup`"
-        }
-        _ => "this is not a scenario file; to check a program, use `rowlock run`",
-    };
-    Err(Box::new(Diagnostic::file(
-        file.display().to_string(),
-        message,
-    )))
+    if is_input {
+        let source = source.and_then(|source| {
+            if !is_schedule(&source) {
+                FileKind::Scenario.check_size(source.text.len() as u64)?;
+            }
+            Ok(source)
+        });
+        return source.map_err(|error| problem(&error.to_string()));
+    }
+    Err(problem(if has_extension(file, &["sql"]) {
+        "this is not a scenario file; name it as the `setup_file` of one, or use `rowlock run --setup`"
+    } else {
+        "this is not a scenario file; to check a program, use `rowlock run`"
+    }))
 }
 
 /// Returns whether a text, which need not be valid TOML, has the keys that every scenario has.
@@ -238,7 +252,7 @@ pub fn load_schedules(
 /// Returns whether a file is a schedule, judging by its first line or its extension. Any other file
 /// is a scenario.
 fn is_schedule(source: &Source) -> bool {
-    source.text.starts_with("rowlock schedule") || source.path.ends_with(".schedule")
+    source.text.starts_with("rowlock schedule") || has_extension(&*source.path, &["schedule"])
 }
 
 fn load(
@@ -293,15 +307,15 @@ fn collect_files(
     extensions: &[&str],
     visited: &mut VisitedDirectories,
     out: &mut Vec<PathBuf>,
-) -> std::io::Result<()> {
+) -> io::Result<()> {
     let resolve = |path: &Path| {
         let real = project.resolve(path);
-        real.map_err(|error| std::io::Error::other(format!("{}: {error}", path.display())))
+        real.map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
     };
     if !visited.enter(&resolve(directory)?) {
         return Ok(());
     }
-    let entries: std::io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
+    let entries: io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
         .map(|entry| Ok(entry?.path()))
         .collect();
     let mut entries = entries?;
@@ -313,14 +327,12 @@ fn collect_files(
                 collect_files(project, &path, extensions, visited, out)?;
             }
         } else if !["Cargo.toml", "migration_lock.toml"].contains(&&*name)
-            && path
-                .extension()
-                .is_some_and(|e| extensions.iter().any(|x| *x == e))
+            && has_extension(&path, extensions)
         {
             // A link that leads nowhere is reported when it is read.
             if path.exists() && !resolve(&path)?.is_file() {
                 let message = format!("{}: not a regular file", path.display());
-                return Err(std::io::Error::other(message));
+                return Err(io::Error::other(message));
             }
             out.push(path);
         }
@@ -331,17 +343,16 @@ fn collect_files(
 /// Reads one file.
 ///
 /// # Errors
-/// Fails if the file cannot be read, is too large or is not UTF-8.
-pub fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
+/// Fails if the file cannot be read, is too large for its `kind` or is not text.
+pub fn read_source(file: &Path, kind: FileKind) -> Result<Source, Box<Diagnostic>> {
     let path = file.display().to_string();
-    let bytes = files::read_named(file);
-    match bytes.and_then(|bytes| std::io::read_to_string(&bytes[..])) {
-        Ok(text) => {
-            redact::remember(|secrets| secrets.add_text(&text));
-            Ok(Source::new(path, text))
-        }
-        Err(error) => Err(Box::new(Diagnostic::file(path, error.to_string()))),
-    }
+    read_text(file, kind).map_err(|error| Box::new(Diagnostic::file(path, error.to_string())))
+}
+
+fn read_text(file: &Path, kind: FileKind) -> io::Result<Source> {
+    let text = files::read_named(file, kind)?;
+    redact::remember(|secrets| secrets.add_text(&text));
+    Ok(Source::new(file.display().to_string(), text))
 }
 
 /// Returns the SQL in a value of `--setup`, or `None` if the value is a path.
@@ -376,6 +387,18 @@ pub fn read_setup(
     Ok(Setup::from_files(&files, dialect))
 }
 
+/// Like [`read_setup`], within the memory limit.
+pub(crate) fn load_setup(
+    values: &[PathBuf],
+    rows: &[String],
+    dialect: Dialect,
+    limits: &Limits,
+) -> Result<Option<Setup>, Failure> {
+    let values = values.to_vec();
+    let rows = rows.to_vec();
+    supervise::load(limits, move || read_setup(&values, &rows, dialect))
+}
+
 /// Reads an SQL file or the migrations in a directory.
 pub fn read_setup_files(path: &Path) -> Result<Vec<Source>, Failure> {
     setup::read(path).map_err(|error| {
@@ -394,14 +417,16 @@ pub fn setup_diagnostic(setup: &Setup, at: Option<usize>, error: &DbError) -> Di
     }
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+fn unreadable(path: &Path, error: &io::Error) -> Failure {
     let problem = Diagnostic::file(path.display().to_string(), error.to_string());
     Failure::Files(vec![problem])
 }
 
 /// Converts each problem in a file into a diagnostic with its location.
 pub fn diagnostics(error: &FileError) -> Vec<Diagnostic> {
-    let problems = error.problems.iter();
+    // Each diagnostic has a copy of the file, so a huge file gets fewer.
+    let count = DIAGNOSED_BYTES_MAX / error.source.text.len().max(1);
+    let problems = error.problems.iter().take(count.max(1));
     problems
         .map(|problem| {
             let (source, span) = error.source.excerpt(problem.span.clone());

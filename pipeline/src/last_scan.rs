@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use rowlock_reports::scan::saved::SavedReport;
-use rowlock_scenarios::files::Project;
+use rowlock_scenarios::files::{self, FileKind, Project};
 
 use crate::baseline::Baseline;
 use crate::run::Failure;
@@ -105,7 +105,7 @@ fn nearest(is_match: impl Fn(&Path) -> bool) -> Option<PathBuf> {
 /// # Errors
 /// Fails if the file cannot be read, or is not such a report.
 pub fn read(file: &Path) -> Result<SavedReport, Failure> {
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
+    let text = files::read_named(file, FileKind::Report).map_err(|error| error.to_string());
     let report = text.and_then(|text| SavedReport::parse(&text));
     report.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
 }

@@ -71,7 +71,7 @@ pub fn run(
     });
     let mut server = server.map_err(failure)?;
     server.allow_databases(|| database::direct(args.version));
-    if let Some(setup) = input::read_setup(&args.setup, &args.rows, dialect)? {
+    if let Some(setup) = input::load_setup(&args.setup, &args.rows, dialect, &limits)? {
         supervise::run(&limits, || set_up(&mut server, &setup, dialect))??;
     }
     server.isolate_statements(limits, |panic| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rowlock_reports::Diagnostic;
 use rowlock_reports::policy::FailOn;
 use rowlock_scenarios::Source;
-use rowlock_scenarios::files::Project;
+use rowlock_scenarios::files::{FileKind, Project};
 use rowlock_scenarios::format::{Format, LaterVersion};
 use serde::Deserialize;
 use toml::Spanned;
@@ -164,7 +164,8 @@ impl Settings {
             let Some(path) = find(file.name)? else {
                 continue;
             };
-            let source = read_source(&path).map_err(|problem| Failure::Files(vec![*problem]))?;
+            let source = read_source(&path, FileKind::Settings);
+            let source = source.map_err(|problem| Failure::Files(vec![*problem]))?;
             let tool = file.parse(&source)?;
             if !tool.is_empty() {
                 tables.push((source, tool));

@@ -7,7 +7,9 @@
 use std::fmt::Display;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::interrupt::{self, WatchGuard, Watcher};
@@ -15,6 +17,12 @@ use rowlock_engine::{limits, panics};
 
 use crate::Limits;
 use crate::run::Failure;
+
+/// The time between two measurements of memory during [`load`].
+const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
+
+/// The stack of the thread that [`load`] starts, in bytes. This is the usual size for a main thread.
+const LOAD_STACK_BYTES: usize = 8 << 20;
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 static REPRODUCER: OnceLock<String> = OnceLock::new();
@@ -71,6 +79,43 @@ pub fn run<T>(limits: &Limits, body: impl FnOnce() -> T) -> Result<T, Failure> {
     let _limits = limits::enforce(limits);
     let result = catch(body)?;
     check().map(|()| result)
+}
+
+/// Runs `body`, which reads and parses input files, within the memory limit of `limits`.
+///
+/// The parsers of libraries cannot be interrupted, so `body` runs on another thread, which is abandoned
+/// at the limit. The application must then report the failure and exit.
+///
+/// # Errors
+/// Fails with the error of `body`, with [`Failure::Incomplete`] at the limit, and with
+/// [`Failure::Internal`] if `body` panics.
+pub fn load<T: Send + 'static>(
+    limits: &Limits,
+    body: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let reached_limit = limits::watch_process(limits);
+    let (sender, receiver) = mpsc::channel();
+    let loader = thread::Builder::new().stack_size(LOAD_STACK_BYTES);
+    let loader = loader.spawn(move || {
+        let _ = sender.send(catch(body).flatten());
+    });
+    let loader =
+        loader.map_err(|error| Failure::Environment(format!("cannot start a thread: {error}")))?;
+    loop {
+        match receiver.recv_timeout(LOAD_SAMPLE_INTERVAL) {
+            Ok(result) => {
+                let _ = loader.join();
+                return result;
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(error) => return Err(internal_error(&error)),
+        }
+        if let Some(limit) = reached_limit() {
+            return Err(Failure::Incomplete(format!(
+                "{limit}, in loading the input files; make them smaller, or raise --max-memory"
+            )));
+        }
+    }
 }
 
 /// Measures the time that all the searches or replays of a command have used of their common time limit.

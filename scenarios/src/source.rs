@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::redact;
 
-use crate::files::Project;
+use crate::files::{FileKind, Project};
 
 /// The path and contents of an input file, kept for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -257,7 +257,7 @@ pub fn file_frame(path: &Path, line: u32, function: Option<String>) -> Option<St
         .ok()
         .and_then(|known| path.strip_prefix(known).ok());
     let shown = relative.unwrap_or(&path).display().to_string();
-    match Project::of(Path::new(".")).read(&path) {
+    match Project::of(Path::new(".")).read_bytes(&path, FileKind::Code) {
         Ok(bytes) => source_frame(shown, &String::from_utf8_lossy(&bytes), line, function),
         Err(_) => Some(StackFrame {
             path: shown,

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use rowlock_pipeline::input;
 use rowlock_pipeline::run::{Failure, Suite};
 use rowlock_pipeline::shard::{self, Shards};
 
@@ -67,7 +66,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let config = config::Check::from_args(options, args.allow_programs)?;
     shard::refuse_real_server(&config.options)?;
     output.with_html(&config.options.html, config.is_human(), || {
-        let loaded = input::load_each_scenario(&shards.paths()?, &config.options.filter)?;
+        let loaded = check::load(&shards.paths()?, &config.options)?;
         let mut suite = Suite::select(&loaded, &config.options);
         shards.merge_into(&mut suite)?;
         check::report(suite, &config, output)

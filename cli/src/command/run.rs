@@ -7,7 +7,7 @@ use rowlock_pipeline::run::{
     Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, ServiceAddress, Services,
     Suite, Supervision, parse_duration,
 };
-use rowlock_pipeline::{Bounds, Dialect, Guarantee, input, sanitize};
+use rowlock_pipeline::{Bounds, Dialect, Guarantee, input, sanitize, supervise};
 
 use super::check;
 use crate::exit::Exit;
@@ -181,14 +181,16 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let options = &config.options;
     program.isolation.clone_from(&options.filter.isolations);
     check::with_html(&config, output, || {
-        for database in databases {
-            let setup = input::read_setup(&args.setup, &args.rows, database)?;
-            program.databases.push((database, setup));
-        }
-        let defaults = input::default_versions()?;
-        let scenario =
-            input::on_versions(&options.filter.databases, defaults, |v| program.build(v));
-        let mut scenario = scenario.map_err(|error| Failure::Files(input::diagnostics(&error)))?;
+        let versions = options.filter.databases.clone();
+        let mut scenario = supervise::load(&options.explore.limits, move || {
+            for database in databases {
+                let setup = input::read_setup(&args.setup, &args.rows, database)?;
+                program.databases.push((database, setup));
+            }
+            let defaults = input::default_versions()?;
+            let scenario = input::on_versions(&versions, defaults, |v| program.build(v));
+            scenario.map_err(|error| Failure::Files(input::diagnostics(&error)))
+        })?;
         for case in &mut scenario.cases {
             case.live.searches_first = searches_first;
         }

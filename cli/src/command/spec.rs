@@ -8,7 +8,7 @@ use rowlock_pipeline::replay::Target;
 use rowlock_pipeline::report::json;
 use rowlock_pipeline::run::{Failure, Source};
 use rowlock_pipeline::{Isolation, Limits, input, supervise};
-use rowlock_scenarios::files::Project;
+use rowlock_scenarios::files::{FileKind, Project};
 use rowlock_scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
     run as run_spec,
@@ -138,7 +138,8 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let config = &Config::from_args(args)?;
     let mut exit = Exit::Passed;
     let mut total = Count::default();
-    let specs = load_specs(&config.paths)?;
+    let paths = config.paths.clone();
+    let specs = supervise::load(&config.limits, move || load_specs(&paths))?;
     let mut harnesses = Harnesses {
         primary: open_harness(&config.target, config)?,
         reference: match &config.against {
@@ -377,7 +378,7 @@ fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
         .map(|file| directory.join(file))
         .filter(|file| file.exists())
         .map(|file| {
-            let text = project.read_text(&file);
+            let text = project.read(&file, FileKind::Report);
             text.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
         })
         .collect::<Result<Vec<String>, Failure>>()?;
@@ -443,7 +444,7 @@ fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
     let mut problems = Vec::new();
     let mut specs = Vec::new();
     for file in input::expand_paths(paths, &["spec"])? {
-        match input::read_source(&file) {
+        match input::read_source(&file, FileKind::Scenario) {
             Ok(source) => match Spec::parse(&source) {
                 Ok(spec) => specs.push((source, spec)),
                 Err(error) => problems.extend(input::diagnostics(&error)),

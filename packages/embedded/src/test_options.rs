@@ -4,6 +4,8 @@
 use std::env::{self, VarError};
 use std::path::{self, Path, PathBuf};
 
+use rowlock_scenarios::files::has_extension;
+
 /// The name of the variable.
 pub const VARIABLE: &str = "ROWLOCK_OPTIONS";
 
@@ -52,9 +54,7 @@ impl HtmlFiles {
         // Each test runner has its own working directory, so the user is shown absolute paths.
         let shared = path::absolute(file).map_err(|_| invalid())?;
         let is_special = shared.symlink_metadata().is_ok_and(|it| !it.is_file());
-        let is_html = shared
-            .extension()
-            .is_some_and(|it| it == "html" || it == "htm");
+        let is_html = has_extension(&shared, &["html", "htm"]);
         if is_special || !is_html || file.to_string_lossy().ends_with('/') {
             return Err(invalid());
         }

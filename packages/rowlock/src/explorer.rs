@@ -638,7 +638,8 @@ fn text(word: &OsStr) -> Result<String, String> {
 /// Returns whether a value of [`Explorer::setup`] is a path, by the rule of `rowlock run --setup`.
 fn is_path(value: &str) -> bool {
     let starts_as_path = value.starts_with(['.', '/']) && !value.starts_with("/*");
-    let is_name = !value.contains(char::is_whitespace) || value.ends_with(".sql");
+    let has_extension = value.to_ascii_lowercase().ends_with(".sql");
+    let is_name = !value.contains(char::is_whitespace) || has_extension;
     let is_one_line = !value.is_empty() && !value.contains('\n');
     is_one_line && (starts_as_path || is_name && !value.contains(';'))
 }

@@ -13,6 +13,7 @@ use rowlock_reports::replay::ReplayReport;
 use rowlock_reports::scan::{Findings, formats};
 use rowlock_reports::status::Status;
 use rowlock_reports::unforced::UnforcedReport;
+use rowlock_scenarios::files::has_extension;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use crate::output::{file, write_html_report};
@@ -253,13 +254,13 @@ impl Draft {
     /// Rejects a report path with the extension of an input file. With `--html *.toml`, where the
     /// report's name was forgotten, the first scenario would otherwise be overwritten.
     fn refuse_input_file(&self) -> Result<(), Failure> {
-        match self.path.extension().and_then(|text| text.to_str()) {
-            Some("toml" | "spec" | "schedule" | "sql") => Err(Failure::Usage(format!(
+        if has_extension(&self.path, &["toml", "spec", "schedule", "sql"]) {
+            return Err(Failure::Usage(format!(
                 "--html {}: expected the name of the report, such as report.html",
                 self.path.display()
-            ))),
-            _ => Ok(()),
+            )));
         }
+        Ok(())
     }
 
     fn save(&self) -> Result<(), Failure> {

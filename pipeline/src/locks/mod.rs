@@ -37,10 +37,11 @@ pub struct LockOptions {
 /// Fails if the setup or a statement fails, or if a limit is reached.
 pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
     let dialect = options.version.dialect();
+    let script = input::load_setup(&options.setup, &options.rows, dialect, &options.limits)?;
     supervise::run(&options.limits, || {
         let mut db = database::direct(options.version);
         db.enable_system_views();
-        if let Some(script) = input::read_setup(&options.setup, &options.rows, dialect)?
+        if let Some(script) = script
             && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
         {
             let problem = input::setup_diagnostic(&script, error.position, &error);

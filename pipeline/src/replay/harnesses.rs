@@ -12,7 +12,7 @@ use crate::input::{self, InputFile};
 use crate::live::{LiveHarness, Sandbox, Target as LiveTarget};
 use crate::replay::scripts::{ReplayItem, select_items};
 use crate::run::Failure;
-use crate::{ServerVersion, database};
+use crate::{ServerVersion, database, supervise};
 
 /// A harness, and the simulated version that is closest to its server.
 pub(crate) type VersionedHarness<'a> = (&'a mut dyn Harness, ServerVersion);
@@ -61,7 +61,13 @@ impl<'a> HarnessCache<'a> {
         config: &ReplayOptions,
     ) -> Result<Vec<InputFile>, Failure> {
         let defaults = self.target.default_versions()?;
-        let loaded = input::load_schedules(&config.paths, defaults, &[])?;
+        let load = |defaults| {
+            let paths = config.paths.clone();
+            supervise::load(&config.limits, move || {
+                input::load_schedules(&paths, defaults, &[])
+            })
+        };
+        let loaded = load(defaults)?;
         let items = select_items(&loaded, &config.filter, &config.pinned);
         let unnamed = items.iter().find(|item| !item.names_version());
         let (Some(item), Target::Live(_)) = (unnamed, self.target) else {
@@ -71,7 +77,7 @@ impl<'a> HarnessCache<'a> {
         let key = self.key(item);
         let open = self.open(key)?;
         match open.version.filter(|found| *found != wanted) {
-            Some(found) => input::load_schedules(&config.paths, defaults.with(found), &[]),
+            Some(found) => load(defaults.with(found)),
             None => Ok(loaded),
         }
     }

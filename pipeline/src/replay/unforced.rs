@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rowlock_reports::unforced::UnforcedReport;
-use rowlock_scenarios::files::Project;
+use rowlock_scenarios::files::{FileKind, Project};
 use rowlock_scenarios::harness::Harness;
 use rowlock_scenarios::replay::free::reproduce;
 use rowlock_scenarios::replay::{ReplayError, ReplaySource};
@@ -57,7 +57,7 @@ fn original_case(item: &ReplayItem<'_>) -> Option<Case> {
     let path = Path::new(&*file.scenario);
     let project = Project::of(Path::new(&item.case.file)).including(Path::new("."));
     project.resolve(path).ok().filter(|real| real.is_file())?;
-    let source = input::read_source(path).ok()?;
+    let source = input::read_source(path, FileKind::Scenario).ok()?;
     let defaults = input::default_versions().ok()?;
     let scenario = Scenario::parse_at_levels(source, defaults, &[file.isolation]).ok()?;
     let wanted = (&file.variant, file.database, file.isolation);

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use rowlock_embedded::internals::confirm::SelectedCase;
 use rowlock_engine::limits;
+use rowlock_scenarios::scenario::{Body, Launch};
 
 use super::check::Checker;
 use super::{
@@ -200,6 +202,27 @@ impl SelectedFile<'_> {
     /// Returns the selected cases.
     pub fn cases(&self) -> impl Iterator<Item = &ReportCase> {
         self.cases.iter().map(|selected| &selected.named)
+    }
+
+    /// Returns the files that the first case uses: those that the commands of its programs name by a
+    /// relative path, and then those of its setup.
+    pub fn inputs(&self) -> Vec<String> {
+        let mut paths = Vec::new();
+        let Some(SelectedCase { case, .. }) = self.cases.first() else {
+            return paths;
+        };
+        for process in &case.processes {
+            if let Body::External(external) = &process.body
+                && let Launch::Command(line) = &external.launch
+            {
+                let words = line.argv.iter();
+                paths.extend(words.filter(|word| Path::new(word).is_relative()).cloned());
+            }
+        }
+        let sources = case.setup_scripts().flat_map(|setup| setup.sources());
+        paths.extend(sources.map(|source| source.path.to_string()));
+        paths.retain(|path| Path::new(path).is_file());
+        paths
     }
 }
 

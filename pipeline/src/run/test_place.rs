@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::{self, Path, PathBuf};
 
+use rowlock_scenarios::files::has_extension;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::saved_order::{self, Conditions, condition};
@@ -59,7 +60,7 @@ impl TestPlace {
     pub(super) fn find_order(&self, directory: &Path) -> Option<PathBuf> {
         let entries = fs::read_dir(directory).ok()?.flatten();
         let paths = entries.map(|entry| entry.path());
-        let schedules = paths.filter(|path| path.extension().is_some_and(|it| it == "schedule"));
+        let schedules = paths.filter(|path| has_extension(path, &["schedule"]));
         let owned = schedules.filter_map(|path| {
             let headers = saved_order::read_file(&path).ok()?.conditions;
             let has_moved = saved_order::text_of(&headers, FILE_HEADER) != Some(&self.file);

@@ -38,6 +38,7 @@ use rowlock_model::redact;
 use rowlock_model::scope::BackendKind;
 use rowlock_real::search::SavedMoves;
 use rowlock_reports::saved_order::{Obstacle, OrderResult};
+use rowlock_scenarios::files::FileKind;
 use rowlock_scenarios::format::{Format, LaterVersion};
 use rowlock_wire::explore::SeedOptions;
 
@@ -209,7 +210,7 @@ fn with_help(later: LaterVersion) -> String {
 
 /// Fails if a later version of Rowlock has written the file at `path`. Its other defects are ignored.
 pub(crate) fn reject_later(path: &Path) -> Result<(), Failure> {
-    let Ok(source) = input::read_source(path) else {
+    let Ok(source) = input::read_source(path, FileKind::Schedule) else {
         return Ok(());
     };
     let checked = ScheduleFile::reject_later(&source.text).and_then(|()| {
@@ -237,7 +238,8 @@ pub struct SavedOrder {
 
 /// Reads the schedule file at `path`.
 pub(crate) fn read_file(path: &Path) -> Result<ScheduleFile, Failure> {
-    let source = input::read_source(path).map_err(|problem| Failure::Files(vec![*problem]))?;
+    let source = input::read_source(path, FileKind::Schedule);
+    let source = source.map_err(|problem| Failure::Files(vec![*problem]))?;
     ScheduleFile::parse(source).map_err(|error| Failure::Files(input::diagnostics(&error)))
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rowlock_explorer::PlanLog;
 use rowlock_model::inspection::Trace;
-use rowlock_scenarios::files::require_regular;
+use rowlock_scenarios::files::{FileKind, read_named_bytes, require_regular};
 use rowlock_scenarios::source::Source;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -235,7 +235,7 @@ pub(super) type Results = Vec<((usize, usize), Finished)>;
 
 /// Reads a file. The error describes what is wrong with it.
 pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
-    let bytes = require_regular(path).and_then(|()| fs::read(path));
+    let bytes = require_regular(path).and_then(|()| read_named_bytes(path, FileKind::Report));
     let bytes = bytes.map_err(|error: io::Error| error.to_string())?;
     if !bytes.starts_with(SIGNATURE.as_bytes()) && !SIGNATURE.as_bytes().starts_with(&bytes) {
         return Err("this file was not written by `rowlock check --shard`".to_owned());

@@ -2,9 +2,10 @@
 //!
 //! [SARIF 2.1.0]: https://docs.oasis-open.org/sarif/sarif/v2.1.0/sarif-v2.1.0.html
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use rowlock_model::redact;
 use rowlock_model::verdict::Violation;
 use serde_json::{Value, json};
 
@@ -20,18 +21,29 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_');
 
+/// The files of a project's settings, at which a result is reported that has no file of its own.
+const SETTINGS: [&str; 2] = ["rowlock.toml", "pyproject.toml"];
+
 /// A function that converts a file's path to the path to write into the SARIF log. It returns
-/// `None` if there is no such file, and the location is then omitted.
+/// `None` if there is no such file.
 pub type Resolver<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// Renders the log as one line of JSON. It has the same results as the [annotations](github::annotations).
-/// `version` is that of Rowlock.
-pub fn render(run: &RunReport, version: &str, resolve: Resolver<'_>) -> String {
-    let found = run.files.iter().flat_map(github::results);
-    let results = Vec::from_iter(found.map(|(note, violation)| {
-        let text = format!("{}\n\n{}", note.title, note.message);
-        result(&note, &text, violation, resolve)
-    }));
+/// `version` is that of Rowlock. `inputs` has the files that each check uses, by the path of its report.
+pub fn render(
+    run: &RunReport,
+    version: &str,
+    inputs: &BTreeMap<String, Vec<String>>,
+    resolve: Resolver<'_>,
+) -> String {
+    let mut results = Vec::new();
+    for file in &run.files {
+        let inputs = inputs.get(&file.path).map_or(&[][..], Vec::as_slice);
+        for (note, violation) in github::results(file) {
+            let text = format!("{}\n\n{}", note.title, note.message);
+            results.push(result(&note, &text, violation, inputs, resolve));
+        }
+    }
     log(&results, version, run.unchecked == 0)
 }
 
@@ -52,25 +64,23 @@ pub(crate) fn log(results: &[Value], version: &str, is_complete: bool) -> String
 }
 
 /// Returns a result with the level and the location of `annotation`, and with `text` as its message.
+/// `inputs` are the files that the check uses.
 pub(crate) fn result(
     annotation: &Annotation,
     text: &str,
     violation: Option<&Violation>,
+    inputs: &[String],
     resolve: Resolver<'_>,
 ) -> Value {
     let level = match annotation.level {
         "notice" => "note",
         level => level,
     };
-    let place = annotation
-        .file
-        .as_deref()
-        .and_then(|f| location(f, annotation.line, resolve));
     let mut result = json!({
         "ruleId": violation.map_or(level.to_owned(), rule),
         "level": level,
         "message": message(text),
-        "locations": Vec::from_iter(place),
+        "locations": [primary_location(annotation, inputs, resolve)],
     });
     let blames = violation.map_or(Vec::new(), BlameView::all);
     let located = |blame: &BlameView| {
@@ -97,6 +107,16 @@ pub(crate) fn result(
         result["relatedLocations"] = related.into();
     }
     result
+}
+
+/// Returns the location of a result. GitHub rejects the whole log if one result has none, so a result
+/// without a file gets one of the `inputs`, the settings, or else the name of its check.
+fn primary_location(annotation: &Annotation, inputs: &[String], resolve: Resolver<'_>) -> Value {
+    let name = annotation.file.as_deref();
+    let mut others = inputs.iter().map(String::as_str).chain(SETTINGS);
+    name.and_then(|file| location(file, annotation.line, resolve))
+        .or_else(|| others.find_map(|file| location(file, None, resolve)))
+        .unwrap_or_else(|| physical_location(name.unwrap_or(SETTINGS[0]), None))
 }
 
 fn rule(violation: &Violation) -> String {
@@ -130,19 +150,25 @@ fn offending_locations(violation: &Violation, resolve: Resolver<'_>) -> Vec<Valu
     steps.collect()
 }
 
-/// Returns a SARIF message object. Square brackets are escaped, because they would start an
-/// embedded link (SARIF 2.1.0, section 3.11.6).
+/// Returns a SARIF message object. Braces are doubled, because they would start a placeholder, and
+/// square brackets are escaped, because they would start a link (SARIF 2.1.0, sections 3.11.5 and 3.11.6).
 fn message(text: &str) -> Value {
-    json!({ "text": text.trim_end().replace('[', "\\[").replace(']', "\\]") })
+    // A secret would not be recognized after its escaping.
+    let text = redact::mask(text.trim_end());
+    let text = text.replace('{', "{{").replace('}', "}}");
+    json!({ "text": text.replace('[', "\\[").replace(']', "\\]") })
 }
 
 fn location(file: &str, line: Option<usize>, resolve: Resolver<'_>) -> Option<Value> {
-    let path = resolve(file)?;
+    Some(physical_location(&resolve(file)?, line))
+}
+
+fn physical_location(path: &str, line: Option<usize>) -> Value {
     let scheme = if path.starts_with('/') { "file://" } else { "" };
-    let uri = format!("{scheme}{}", utf8_percent_encode(&path, RESERVED));
+    let uri = format!("{scheme}{}", utf8_percent_encode(path, RESERVED));
     let mut physical = json!({ "artifactLocation": { "uri": uri } });
     if let Some(line) = line {
         physical["region"] = json!({ "startLine": line });
     }
-    Some(json!({ "physicalLocation": physical }))
+    json!({ "physicalLocation": physical })
 }

@@ -84,6 +84,7 @@ pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> S
             &annotation,
             &annotation.message,
             finding.violation(),
+            &[],
             resolve,
         );
         result["ruleId"] = format!("scan/{}", rule_name(finding)).into();

@@ -418,7 +418,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Parses a duration given as a whole number and a unit, such as `15s`, `200ms`, `5min` or `1h`.
+/// Parses a duration given as a whole number and a unit, such as `15s`, `200ms`, `5min` or `1h`. The
+/// unit `m` means minutes too. Every option and every key that takes a duration uses this function.
 ///
 /// # Errors
 /// Returns a human-readable message if the text is malformed or the duration exceeds one year.
@@ -429,7 +430,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let unit_ms: u64 = match &text[digits..] {
         "ms" => 1,
         "s" => 1000,
-        "min" => 60_000,
+        "min" | "m" => 60_000,
         "h" => 3_600_000,
         _ => {
             return Err(format!(

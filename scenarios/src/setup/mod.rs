@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rowlock_model::{Dialect, mysql_script, psql_script, setup_script, sql_text};
 
-use crate::files::{self, Project};
+use crate::files::{self, FileKind, Project};
 use crate::source::{Source, Text};
 
 /// The script that creates the initial state of a case, with the origin of each of its parts.
@@ -91,7 +91,7 @@ impl LoadError {
 /// The crate `rowlock` and the Python package, which cannot call this function, have the same rule.
 pub fn is_path(value: &str) -> bool {
     let starts_as_path = value.starts_with(['.', '/']) && !value.starts_with("/*");
-    let is_name = !value.contains(char::is_whitespace) || value.ends_with(".sql");
+    let is_name = !value.contains(char::is_whitespace) || files::has_extension(value, &["sql"]);
     let is_one_line = !value.is_empty() && !value.contains('\n');
     is_one_line && (starts_as_path || is_name && !value.contains(';'))
 }
@@ -100,13 +100,13 @@ pub fn is_path(value: &str) -> bool {
 /// which they are applied. A migration's section that reverts it is omitted.
 ///
 /// # Errors
-/// Fails if a file cannot be read or is not UTF-8, or if a directory has no migrations, has one
+/// Fails if a file cannot be read or is not text, or if a directory has no migrations, has one
 /// that is not written in SQL, or does not determine their order.
 pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
     if path.is_dir() {
         read_in(&Project::of(path), path)
     } else {
-        Ok(vec![script(path, files::read_named(path))?])
+        Ok(vec![script(path, files::read_named(path, FileKind::Sql))?])
     }
 }
 
@@ -119,18 +119,13 @@ pub(crate) fn read_in(project: &Project, path: &Path) -> Result<Vec<Source>, Loa
     };
     files
         .iter()
-        .map(|file| script(file, project.read(file)))
+        .map(|file| script(file, project.read(file, FileKind::Sql)))
         .collect()
 }
 
-fn script(file: &Path, bytes: std::io::Result<Vec<u8>>) -> Result<Source, LoadError> {
-    let bytes = bytes.map_err(|error| LoadError::new(file, error))?;
-    if bytes.starts_with(b"PGDMP") {
-        let message = "this is an archive of pg_dump; convert it to SQL with `pg_restore -f`";
-        return Err(LoadError::new(file, message));
-    }
-    let text = String::from_utf8(bytes).map_err(|error| LoadError::new(file, error))?;
-    let text = migrations::up_section(text.trim_start_matches('\u{feff}'));
+fn script(file: &Path, text: std::io::Result<String>) -> Result<Source, LoadError> {
+    let text = text.map_err(|error| LoadError::new(file, error))?;
+    let text = migrations::up_section(&text);
     Ok(Source::new(file.display().to_string(), text))
 }
 

@@ -93,6 +93,26 @@ pub fn grace_period(limits: &Limits) -> Option<WatchGuard> {
     interrupt::is_pending().then(|| interrupt::watch_only(watcher()))
 }
 
+/// Returns a function that names the memory limit once the whole process has grown by more than that
+/// since this call. It lets one thread watch another that does not check for interrupts.
+pub fn watch_process(limits: &Limits) -> impl Fn() -> Option<String> + use<> {
+    let limit = limits.memory_bytes;
+    let start = resident_bytes();
+    move || {
+        let is_full = resident_bytes().saturating_sub(start) > limit.max(MEMORY_MIN);
+        is_full.then(|| describe_memory_limit(limit))
+    }
+}
+
+fn describe_memory_limit(bytes: u64) -> String {
+    format!("memory limit of {bytes} bytes")
+}
+
+/// Returns the resident size of the process, or zero if the system does not report it.
+fn resident_bytes() -> u64 {
+    memory_stats::memory_stats().map_or(0, |memory| memory.physical_mem as u64)
+}
+
 /// Returns the memory that this thread used when its limit was last checked, in bytes.
 pub fn used_bytes() -> u64 {
     LAST_USAGE.get().1
@@ -142,7 +162,7 @@ impl Watcher for LimitWatcher {
             meter.update(Sample::take(), time, limit);
         }
         let is_full = meter.exceeds(limit, additional);
-        is_full.then(|| format!("memory limit of {} bytes", self.memory_bytes))
+        is_full.then(|| describe_memory_limit(self.memory_bytes))
     }
 }
 
@@ -156,9 +176,8 @@ struct Sample {
 
 impl Sample {
     fn take() -> Sample {
-        let memory = memory_stats::memory_stats();
         Sample {
-            resident_bytes: memory.map_or(0, |memory| memory.physical_mem as u64),
+            resident_bytes: resident_bytes(),
             thread_faults: page_faults("/proc/thread-self/stat").unwrap_or(0),
             process_faults: page_faults("/proc/self/stat").unwrap_or(0),
         }

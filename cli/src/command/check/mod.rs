@@ -7,9 +7,10 @@ mod shard;
 use std::path::PathBuf;
 
 use rowlock_pipeline::baseline::Baseline;
-use rowlock_pipeline::input;
+use rowlock_pipeline::input::{self, LoadedScenario};
 use rowlock_pipeline::report::{CaseReport, ProblemKind, RunReport, Status};
-use rowlock_pipeline::run::{Cost, Failure, Origin, Suite, SuiteEvent};
+use rowlock_pipeline::run::{CheckOptions, Cost, Failure, Origin, Suite, SuiteEvent};
+use rowlock_pipeline::supervise;
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -63,8 +64,20 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let mut config = config::Check::with_replays(args.options, args.allow_programs)?;
     config.options.requires_supervisor = args.require_supervisor;
     with_html(&config, output, || {
-        let files = input::load_each_scenario(&args.paths, &config.options.filter)?;
+        let files = load(&args.paths, &config.options)?;
         report(Suite::select(&files, &config.options), &config, output)
+    })
+}
+
+/// Reads the scenarios in `paths`, within the memory limit.
+pub(super) fn load(
+    paths: &[PathBuf],
+    options: &CheckOptions,
+) -> Result<Vec<LoadedScenario>, Failure> {
+    let paths = paths.to_vec();
+    let filter = options.filter.clone();
+    supervise::load(&options.explore.limits, move || {
+        input::load_each_scenario(&paths, &filter)
     })
 }
 

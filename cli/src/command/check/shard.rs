@@ -6,7 +6,7 @@ use std::{env, io, process, thread};
 use rowlock_pipeline::report::text::pluralize;
 use rowlock_pipeline::run::{Failure, Suite};
 use rowlock_pipeline::shard::{self, Job, Shard};
-use rowlock_pipeline::{input, supervise};
+use rowlock_pipeline::supervise;
 use serde_json::{Map, Value};
 
 use crate::args::{self, CheckFormat};
@@ -47,7 +47,7 @@ pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
     let config = config::Check::from_args(args.options, args.allow_programs)?;
     let options = config.options;
     shard::refuse_real_server(&options)?;
-    let loaded = input::load_each_scenario(&args.paths, &options.filter)?;
+    let loaded = super::load(&args.paths, &options)?;
     let suite = Suite::select(&loaded, &options);
     suite.require_cases()?;
     let (Some(shard), Some(file)) = (args.shard.shard, &args.shard.shard_file) else {

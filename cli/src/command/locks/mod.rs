@@ -2,7 +2,7 @@
 
 mod render;
 
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
@@ -10,12 +10,10 @@ use rowlock_pipeline::input::{default_versions, read_setup_files};
 use rowlock_pipeline::locks::{self, LockOptions};
 use rowlock_pipeline::run::{Failure, Source};
 use rowlock_pipeline::{DatabaseName, Dialect, Isolation, ServerVersion};
+use rowlock_scenarios::files::FileKind;
 
 use crate::exit::Exit;
 use crate::output::Output;
-
-/// The number of bytes that standard input may have.
-const INPUT_MAX: u64 = 64 << 20;
 
 /// Show which locks a statement takes, and what they block
 ///
@@ -93,11 +91,9 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 /// Returns the SQL that the argument is or names.
 fn read_statements(argument: &str) -> Result<Source, Failure> {
     if argument == "-" {
-        let invalid = |cause: &str| Failure::Usage(format!("standard input: {cause}"));
-        return match io::read_to_string(io::stdin().take(INPUT_MAX + 1)) {
-            Ok(text) if text.len() as u64 > INPUT_MAX => Err(invalid("larger than 64 MiB")),
+        return match FileKind::Sql.read_text(io::stdin()) {
             Ok(text) => Ok(Source::new("standard input", text)),
-            Err(error) => Err(invalid(&error.to_string())),
+            Err(error) => Err(Failure::Usage(format!("standard input: {error}"))),
         };
     }
     let path = Path::new(argument);

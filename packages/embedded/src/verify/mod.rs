@@ -5,7 +5,6 @@
 mod html;
 mod options;
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
@@ -16,6 +15,7 @@ use rowlock_model::plan::PlanCoverage;
 use rowlock_model::redact;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_reports::{Palette, RenderOptions, plans, sanitize, terminal};
+use rowlock_scenarios::files::{FileKind, read_named};
 use rowlock_scenarios::schedule::{ScheduleFile, with_valid_labels};
 use rowlock_scenarios::source::rust_frame;
 use rowlock_scenarios::{Scenario, Source};
@@ -393,7 +393,7 @@ fn schedule_directory() -> io::Result<PathBuf> {
 /// Returns the schedule to replay, if the environment names one that this test wrote.
 fn replay_file(test: &TestName) -> Option<ScheduleFile> {
     let path = std::env::var(REPLAY_VARIABLE).ok()?;
-    let text = match fs::read_to_string(&path) {
+    let text = match read_named(path.as_ref(), FileKind::Schedule) {
         Ok(text) => text,
         Err(error) => fail(&format!("{REPLAY_VARIABLE}={path}: {error}")),
     };

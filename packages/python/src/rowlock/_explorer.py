@@ -573,7 +573,7 @@ class Explorer:
 
 def _is_path(value: str) -> bool:
     """Returns whether a value of `setup` is a path, by the rule of ``rowlock run --setup``."""
-    return re.fullmatch(r"(\.|/(?!\*)).*|[^\s;]+|[^\n;]*\.sql", value) is not None
+    return re.fullmatch(r"(\.|/(?!\*)).*|[^\s;]+|[^\n;]*\.(?i:sql)", value) is not None
 
 
 def _keep(report: Path, destination: Path | None, title: str) -> Path | None:

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult};
 use rowlock_scenarios::SESSIONS_MAX;
+use rowlock_scenarios::files::{FileKind, read_named_bytes};
 use rowlock_scenarios::harness::{Harness, StatementResult};
 
 use super::TestError;
@@ -119,7 +120,7 @@ impl<'a> Tester<'a> {
     }
 
     fn run_file(&mut self, path: &Path) -> Result<(), TestError> {
-        let bytes = rowlock_scenarios::files::read_named(path)
+        let bytes = read_named_bytes(path, FileKind::Sql)
             .map_err(|error| TestError::File(format!("{}: {error}", path.display())))?;
         let nodes = parse(&String::from_utf8_lossy(&bytes))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();

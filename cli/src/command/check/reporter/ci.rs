@@ -1,5 +1,7 @@
 //! The formats for CI services: `--format junit`, `--format sarif` and `--format github`.
 
+use std::collections::BTreeMap;
+
 use rowlock_pipeline::report::{
     CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview, sarif,
 };
@@ -21,6 +23,7 @@ impl Document {
     pub(super) fn reporter(self, output: &Output) -> impl Reporter {
         AtEnd {
             document: self,
+            inputs: BTreeMap::new(),
             output,
         }
     }
@@ -29,16 +32,21 @@ impl Document {
 /// Prints a document at the end.
 struct AtEnd<'a> {
     document: Document,
+    /// The files that each check uses, by the path of its report.
+    inputs: BTreeMap<String, Vec<String>>,
     output: &'a Output,
 }
 
 impl Reporter for AtEnd<'_> {
     fn case(
         &mut self,
-        _: &SelectedFile<'_>,
+        file: &SelectedFile<'_>,
         earlier: &[CaseReport],
         report: &CaseReport,
     ) -> Result<(), Failure> {
+        if earlier.is_empty() {
+            self.inputs.insert(file.path.to_owned(), file.inputs());
+        }
         print_problems(earlier, report, self.output);
         Ok(())
     }
@@ -54,8 +62,8 @@ impl Reporter for AtEnd<'_> {
         match self.document {
             Document::Junit => self.output.xml(&junit::render(report))?,
             Document::Sarif => {
-                self.output
-                    .json(&sarif::render(report, version, &repository_path))?
+                let log = sarif::render(report, version, &self.inputs, &repository_path);
+                self.output.json(&log)?;
             }
         }
         let options = RenderOptions {

@@ -1,16 +1,18 @@
 //! Reads input files, which may be endless, and walks directories, which may contain themselves.
 //!
 //! A path that the user gives is read with [`read_named`]. Any other path, whether an input names
-//! it or a directory contains it, must pass [`Project::resolve`].
+//! it or a directory contains it, must pass [`Project::resolve`]. In both cases, [`FileKind`] limits the
+//! size of the file and decodes it.
+
+mod content;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The maximum size of an input file, in bytes.
-pub const SIZE_MAX: u64 = 64 << 20;
+pub use content::FileKind;
 
 /// The directories that show the state of processes and devices, such as Rowlock's environment.
 const SYSTEM_DIRECTORIES: [&str; 3] = ["/proc", "/sys", "/dev"];
@@ -130,28 +132,33 @@ impl Project {
             let name = path.file_name().unwrap_or_default();
             name.as_encoded_bytes().starts_with(b".")
         };
-        real.is_file()
-            && real.extension().is_none_or(|extension| extension != "sql")
-            && beyond_origin.any(starts_with_dot)
+        real.is_file() && !has_extension(real, &["sql"]) && beyond_origin.any(starts_with_dot)
     }
 
-    /// Reads a file that an input names or that was found in a directory.
+    /// Reads the text of a file that an input names or that was found in a directory.
     ///
     /// # Errors
     /// Fails like [`resolve`](Self::resolve), [`require_regular`] and [`read_named`].
-    pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let real = self.resolve(path)?;
-        require_regular(&real)?;
-        read_named(&real)
+    pub fn read(&self, path: &Path, kind: FileKind) -> io::Result<String> {
+        read_named(&self.resolve_regular(path)?, kind)
     }
 
-    /// Like [`read`](Self::read), for text.
-    ///
-    /// # Errors
-    /// Also fails if the file is not UTF-8.
-    pub fn read_text(&self, path: &Path) -> io::Result<String> {
-        String::from_utf8(self.read(path)?).map_err(io::Error::other)
+    /// Like [`read`](Self::read), for a file that may have any encoding.
+    pub(crate) fn read_bytes(&self, path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
+        read_named_bytes(&self.resolve_regular(path)?, kind)
     }
+
+    fn resolve_regular(&self, path: &Path) -> io::Result<PathBuf> {
+        let real = self.resolve(path)?;
+        require_regular(&real)?;
+        Ok(real)
+    }
+}
+
+/// Returns whether the extension of `path` is one of `extensions`, in any letter case.
+pub fn has_extension(path: impl AsRef<Path>, extensions: &[&str]) -> bool {
+    let found = path.as_ref().extension().unwrap_or_default();
+    extensions.iter().any(|it| found.eq_ignore_ascii_case(it))
 }
 
 /// Returns whether a directory holds more than one project: a home directory or one above it, or
@@ -186,11 +193,23 @@ fn denied(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
-/// Reads a file that the user has named, which may be a pipe.
+/// Reads the text of a file that the user has named, which may be a pipe.
 ///
 /// # Errors
-/// Fails if the file cannot be read, is larger than [`SIZE_MAX`], or is a link into `/proc`.
-pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
+/// Fails like [`FileKind::read_text`], or if the file is a link into `/proc`.
+pub fn read_named(path: &Path, kind: FileKind) -> io::Result<String> {
+    kind.read_text(open(path, kind)?)
+}
+
+/// Like [`read_named`], for a file that is not text.
+///
+/// # Errors
+/// Fails if the file cannot be read, is too large, or is a link into `/proc`.
+pub fn read_named_bytes(path: &Path, kind: FileKind) -> io::Result<Vec<u8>> {
+    kind.read_bytes(open(path, kind)?)
+}
+
+fn open(path: &Path, kind: FileKind) -> io::Result<File> {
     // A pattern such as `*.toml` also names the links that someone else has made.
     if let Ok(real) = fs::canonicalize(path)
         && real.starts_with("/proc")
@@ -198,15 +217,9 @@ pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
     {
         refuse_system_file(&real)?;
     }
-    let mut bytes = Vec::new();
-    File::open(path)?
-        .take(SIZE_MAX + 1)
-        .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > SIZE_MAX {
-        let message = format!("the file is larger than {} MiB", SIZE_MAX >> 20);
-        return Err(io::Error::other(message));
-    }
-    Ok(bytes)
+    let file = File::open(path)?;
+    kind.check_size(file.metadata()?.len())?;
+    Ok(file)
 }
 
 /// Rejects a pipe or a device, since opening or reading one can block forever.
