@@ -355,6 +355,37 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_dump_with_too_many_rows_is_refused() {
+    let rows = numbered(600_000, |n| format!("{n}\tx\n"));
+    let dump = format!("CREATE TABLE t (n int, s text);\nCOPY t FROM stdin;\n{rows}\\.\n");
+    let inputs = Inputs::with("dump.sql", &dump);
+    inputs.add(
+        "a.toml",
+        &scenario_with("setup_file = 'dump.sql'", "", "", "SELECT 1"),
+    );
+    for arguments in ["check a.toml", "run --setup dump.sql -- true"] {
+        inputs
+            .run(arguments)
+            .expect(2, &["more than 2 million", "dump only the schema"]);
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn loading_stops_at_the_memory_limit() {
+    let list = format!("x = [{}]", "[1],".repeat(300_000));
+    let inputs = Inputs::with("a.toml", &scenario_with(&list, "", "", "SELECT 1"));
+    for command in ["check", "replay --on sim"] {
+        let run = inputs.run(&format!("{command} a.toml --max-memory 32M"));
+        run.expect(
+            3,
+            &["memory limit of 33554432 bytes, in loading the input files"],
+        );
+    }
+}
+
+#[test]
 fn hostile_schedules_and_specs_are_rejected() {
     let array = format!("SELECT $1\n  args {}", nested("[", "1", "]", 100_000));
     let processes = numbered(300, |n| format!("process q{n}\n"));

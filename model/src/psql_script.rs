@@ -322,6 +322,10 @@ fn words(statement: &str) -> Vec<Word> {
             is_quoted: quoted.is_some(),
             at,
         });
+        // No caller looks into an `INSERT`, which can have millions of tokens.
+        if starts_with(&words, &["insert"]) {
+            break;
+        }
         at = skip_trivia(statement, end);
     }
     words

@@ -364,8 +364,8 @@ pub fn setup_sql(value: &Path) -> Option<&str> {
 /// ends with the statements in `rows`. Returns `None` if both lists are empty.
 ///
 /// # Errors
-/// Fails if a file cannot be read, if a directory does not contain SQL migrations, or if a value has the
-/// form of SQL but is also the name of a file.
+/// Fails if a file cannot be read, if a directory does not contain SQL migrations, if a value has the
+/// form of SQL but is also the name of a file, or if the setup is too large.
 pub fn read_setup(
     values: &[PathBuf],
     rows: &[String],
@@ -384,7 +384,12 @@ pub fn read_setup(
         }
     }
     files.extend(rows.iter().map(|sql| Source::new("--rows", sql.as_str())));
-    Ok(Setup::from_files(&files, dialect))
+    let setup = Setup::from_files(&files, dialect);
+    if let Some(setup) = &setup {
+        let checked = setup.check_size(dialect);
+        checked.map_err(|error| Failure::Usage(format!("--setup: {error}")))?;
+    }
+    Ok(setup)
 }
 
 /// Like [`read_setup`], within the memory limit.

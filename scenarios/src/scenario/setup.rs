@@ -69,11 +69,19 @@ pub(super) fn read(
     let script = script(table, database, reader);
     let program = setup_command(table, reader);
     let tables = table.tables(reader, "setup_step", "a step of the setup");
-    if has_steps {
+    let (steps, script) = if has_steps {
         steps(tables, database, reader)
     } else {
         (Vec::from_iter(program.map(SetupStep::Program)), script)
+    };
+    for script in steps.iter().filter_map(SetupStep::script).chain(&script) {
+        if let Err(message) = script.check_size(database) {
+            let mut keys = ["setup_step", "setup_file"].into_iter();
+            let key = keys.find(|key| table.has(key)).unwrap_or("setup");
+            reader.problem(table.key_span(key), message);
+        }
     }
+    (steps, script)
 }
 
 /// Reads the `[[setup_step]]` tables. Consecutive scripts and files become one script.

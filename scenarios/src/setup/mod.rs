@@ -3,6 +3,7 @@
 //! The supported layouts are described in `docs/schemas.md`.
 
 mod migrations;
+mod size;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -21,8 +21,8 @@ const RECURSION_LIMIT: usize = MAX_DEPTH as usize + 100;
 /// The stack space for one level of recursion in an unoptimized `sqlparser`, in bytes.
 const STACK_PER_LEVEL: usize = 128 << 10;
 
-/// The stack space per token for dropping a left-deep tree, in bytes.
-const STACK_PER_TOKEN: usize = 256;
+/// The stack space for dropping a left-deep tree, in bytes for each of its [`chained_tokens`].
+const STACK_PER_TOKEN: usize = 512;
 
 /// The size of the syntax tree per token, in bytes.
 const TREE_PER_TOKEN: usize = 256;
@@ -68,6 +68,23 @@ pub(super) fn bracket_depth(tokens: &[TokenWithSpan]) -> Result<u32, DbError> {
     Ok(deepest)
 }
 
+/// Counts the tokens that can make a tree deeper on its left side. The punctuation of a list and the
+/// first token of each item cannot, so the rows of a long `INSERT` need no stack.
+fn chained_tokens(tokens: &[TokenWithSpan]) -> usize {
+    let mut count = 0;
+    let mut starts_item = false;
+    for each in tokens {
+        match each.token {
+            Token::Whitespace(_) => {}
+            Token::Comma | Token::LParen => starts_item = true,
+            Token::RParen => starts_item = false,
+            _ if starts_item => starts_item = false,
+            _ => count += 1,
+        }
+    }
+    count
+}
+
 /// Runs `body` with a parser for `tokens`. The tree that it builds can be arbitrarily deep on its
 /// left side, so `body` must drop it unless it has checked the depth.
 ///
@@ -83,7 +100,8 @@ pub(super) fn with_parser<T>(
     let dialect = Guarded::default();
     dialect.operands_left.set(count * OPERANDS_PER_TOKEN);
     let levels = count.min(RECURSION_LIMIT + MAX_DEPTH as usize);
-    stack::with_headroom(levels * STACK_PER_LEVEL + count * STACK_PER_TOKEN, || {
+    let chained = chained_tokens(&tokens);
+    stack::with_headroom(levels * STACK_PER_LEVEL + chained * STACK_PER_TOKEN, || {
         let mut parser = Parser::new(&dialect)
             .with_options(ParserOptions::new().with_trailing_commas(false))
             .with_recursion_limit(RECURSION_LIMIT)
@@ -215,5 +233,18 @@ impl Dialect for Guarded {
         supports_select_wildcard_with_alias supports_set_names supports_sql_option_without_value
         supports_string_escape_constant supports_table_inheritance_markers
         supports_tilde_like_match_operator supports_unicode_string_literal supports_xml_expressions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parse::tokens::tokenize;
+
+    #[test]
+    fn operators_need_stack_but_rows_do_not() {
+        let count = |sql: &str| chained_tokens(&tokenize(sql).unwrap());
+        assert_eq!(count("VALUES (1, 'a'), (2, NULL)"), count("VALUES (1)"));
+        assert_eq!(count("(1) + f(2, 3) + (4)"), 3);
     }
 }
