@@ -22,7 +22,7 @@ pub trait SetupFile: Sized {
     /// ```
     ///
     /// # Panics
-    /// Panics if a file cannot be read, or if a directory does not contain SQL migrations.
+    /// Panics if a file cannot be read or is too large, or if a directory does not contain SQL migrations.
     #[must_use]
     #[track_caller]
     fn setup_file(self, path: impl AsRef<Path>) -> Self;
@@ -34,9 +34,13 @@ impl SetupFile for Explorer {
             Ok(files) => files,
             Err(error) => panic!("cannot load the setup: {error}"),
         };
-        match Setup::from_files(&files, self.database().dialect()) {
-            Some(setup) => self.setup(&*setup.text),
-            None => self,
+        let dialect = self.database().dialect();
+        let Some(setup) = Setup::from_files(&files, dialect) else {
+            return self;
+        };
+        if let Err(error) = setup.check_size(dialect) {
+            panic!("cannot load the setup: {error}");
         }
+        self.setup(&*setup.text)
     }
 }
