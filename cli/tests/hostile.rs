@@ -346,6 +346,10 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
             top(&numbered(2_000, |n| format!("x{n} = 1\n"))),
             "does not accept the key",
         ),
+        (
+            top(&format!("ignore = [{}]", "'t.n', ".repeat(10_001))),
+            "at most 10000 entries",
+        ),
         (top("setup_file = '/dev/zero'"), "under /proc, /sys or /dev"),
         (idle, "repeats without running any step"),
     ] {

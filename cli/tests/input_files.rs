@@ -21,7 +21,7 @@ step = [{ sql = "UPDATE job SET runs = runs + 1" }]
 
 const SPEC: &str = "setup { CREATE TABLE t (n int) }\nsession s\nstep a { SELECT 1 }\n";
 
-const SCHEDULE: &str = "rowlock schedule 1\ntitle: t\ndatabase: postgres\n\
+const SCHEDULE: &str = "rowlock schedule 1 \ntitle: t\ndatabase: postgres\n\
                         isolation: read committed\nprocess p\n\nevents\np s #0: SELECT 1\n";
 
 fn directory(files: &[(&str, &str)], encode: fn(&str) -> Vec<u8>) -> TempDir {

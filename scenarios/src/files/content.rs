@@ -113,12 +113,20 @@ impl FileKind {
         let mut text = String::with_capacity(capacity.unwrap_or_default());
         let (result, _) = decoder.decode_to_string_without_replacement(bytes, &mut text, true);
         let (end, problem) = match text.find('\0') {
-            None if result == DecoderResult::InputEmpty => return Ok(text),
-            None => (
+            Some(at) => (at, "has a NUL character, which text never has".to_owned()),
+            None if result != DecoderResult::InputEmpty => (
                 text.len(),
                 format!("is not valid {}", decoder.encoding().name()),
             ),
-            Some(at) => (at, "has a NUL character, which text never has".to_owned()),
+            // Such a file would be one line, so its first comment would hide all the rest.
+            None if !text.contains('\n') && text.trim_end().contains('\r') => {
+                return Err(
+                    "line 1 ends with only a carriage return; save the file with the \
+                            line breaks of Unix or Windows"
+                        .to_owned(),
+                );
+            }
+            None => return Ok(text),
         };
         let mut signatures = SIGNATURES.iter();
         if let Some((_, message)) = signatures.find(|(start, _)| bytes.starts_with(start)) {
@@ -172,6 +180,7 @@ mod tests {
         assert!(error(&latin1).contains("--encoding UTF8"));
         assert!(error(b"\xff\xfea\0\n\0b").starts_with("line 2 is not valid UTF-16LE"));
         assert!(error(&utf16("a\n", u16::to_le_bytes)).starts_with("line 1 has a NUL"));
+        assert!(error(b"-- a\rSELECT 1;\r").contains("only a carriage return"));
     }
 
     #[test]

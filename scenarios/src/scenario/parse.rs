@@ -10,6 +10,7 @@ use rowlock_model::program::REPORT_STEP;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, ServerVersion};
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::coordination;
@@ -66,6 +67,9 @@ const RESULT_KEYS: [&str; 3] = ["pinned", "expect", "unconfirmable"];
 /// The maximum [`size`] of the copies of the top level that the variants inherit.
 const INHERITED_MAX: usize = 200_000;
 
+/// The maximum number of entries in a list or a table. Some checks, as for duplicates, take quadratic time.
+const ENTRIES_MAX: usize = 10_000;
+
 pub(super) fn scenario(
     source: Source,
     defaults: DefaultVersions,
@@ -83,7 +87,9 @@ pub(super) fn scenario(
         });
         return Err(FileError::new(source, problems.collect()));
     }
-    if let Err(problem) = check_expansion(document.get_ref()) {
+    if let Err(problem) =
+        check_table(document.get_ref()).and_then(|()| check_expansion(document.get_ref()))
+    {
         return Err(FileError::new(source, vec![problem]));
     }
     let mut reader = Reader::new(source);
@@ -94,6 +100,26 @@ pub(super) fn scenario(
         Some(scenario) if reader.problems.is_empty() => Ok(scenario),
         _ => Err(FileError::new(reader.source, reader.problems)),
     }
+}
+
+/// Rejects a table if it, or a list or a table in it, has more than [`ENTRIES_MAX`] entries.
+fn check_table(table: &DeTable<'_>) -> Result<(), Problem> {
+    check_entries(&mut table.values())
+}
+
+fn check_entries(entries: &mut dyn Iterator<Item = &Spanned<DeValue<'_>>>) -> Result<(), Problem> {
+    for (index, entry) in entries.enumerate() {
+        if index == ENTRIES_MAX {
+            let message = format!("a list or a table can have at most {ENTRIES_MAX} entries");
+            return Err(Problem::new(entry.span(), message));
+        }
+        match entry.get_ref() {
+            DeValue::Array(items) => check_entries(&mut items.iter())?,
+            DeValue::Table(table) => check_table(table)?,
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Rejects a file whose variants would take much more memory than the file itself.

@@ -93,7 +93,7 @@ pub(super) fn schedule(source: &Source) -> Result<ScheduleFile, Problem> {
 /// Fails if the first line of `text` states a later version of the format.
 pub(super) fn reject_later(text: &str) -> Result<(), LaterVersion> {
     let line = Lines::new(text).next_raw().map_or("", |line| line.text);
-    match line.strip_prefix(HEADER).map(str::parse) {
+    match line.trim_end().strip_prefix(HEADER).map(str::parse) {
         Some(Ok(version)) => FORMAT.reject_later(version),
         _ => Ok(()),
     }
@@ -102,7 +102,7 @@ pub(super) fn reject_later(text: &str) -> Result<(), LaterVersion> {
 /// Checks the first line of a file, which states the version of its format.
 fn check_version(line: &str) -> Result<(), Problem> {
     reject_later(line).map_err(|later| later.at(0..line.len()))?;
-    if !matches!(line.strip_prefix(HEADER), Some("1" | "2")) {
+    if !matches!(line.trim_end().strip_prefix(HEADER), Some("1" | "2")) {
         let message = format!("expected `{HEADER}1` or `{HEADER}2` on the first line");
         return Err(Problem::new(0..0, message));
     }
