@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use rowlock_embedded::{DbError, Explorer, Session, SetupFile, Verify};
+use rowlock_embedded::{DbError, Dialect, Explorer, Session, SetupFile, Verify};
 use rowlock_scenarios::setup;
 use tempfile::TempDir;
 
@@ -57,7 +57,7 @@ fn assert_contains(text: &str, expected: &str) {
 /// Returns the files that are loaded from a directory with these names, or the error.
 fn order(names: &str) -> String {
     let files: Vec<(&str, &str)> = names.split(' ').map(|name| (name, name)).collect();
-    match setup::read(project(&files).path()) {
+    match setup::read(project(&files).path(), Dialect::Postgres) {
         Ok(files) => Vec::from_iter(files.iter().map(|file| &*file.text)).join(" "),
         Err(error) => error.message,
     }
@@ -83,6 +83,11 @@ fn migrations_are_ordered_as_their_tool_orders_them() {
             "0_init/migration.sql 20240102_b/migration.sql",
         ),
         ("tables.sql data.sql", "data.sql tables.sql"),
+        (
+            "1_a.do.sql 1_a.undo.sql 2_b_up.sql 2_b_down.sql 3_c.sql 3_rollback_c.sql 4_undo_c.sql",
+            "1_a.do.sql 2_b_up.sql 3_c.sql 4_undo_c.sql",
+        ),
+        ("1_a.UP.SQL 1_a.DOWN.SQL", "1_a.UP.SQL"),
     ];
     for (names, expected) in cases {
         assert_eq!(order(names), expected);
@@ -95,6 +100,83 @@ fn migrations_are_ordered_as_their_tool_orders_them() {
         "their order is unknown",
     );
     assert_contains(&order("README.md"), "no SQL migrations");
+    assert_contains(&order("1_a.sql 2_b.sql.gz"), "is not an SQL file");
+    assert_contains(&order("1_a/up.sql 2_b/up.ts"), "has no `migration.sql`");
+}
+
+/// Checks a lost update on a directory with a table and `files`, and returns the output on one line.
+#[track_caller]
+fn check_directory(files: &[(&str, &str)], code: i32) -> String {
+    let text = scenario("postgres", "setup_file = 'db'");
+    let table = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);";
+    let directory = project(&[files, &[("db/1_a.sql", table), ("race.toml", &text)]].concat());
+    let output = rowlock(&directory, &["check", "race.toml"], code);
+    Vec::from_iter(output.split_whitespace()).join(" ")
+}
+
+#[test]
+fn an_undo_script_never_runs_as_a_migration() {
+    let create = "CREATE INDEX i ON counter (n);";
+    let drop = "DROP INDEX i;";
+    let both = format!("{create}\n-- To take this back:\n{drop}");
+    let text = check_directory(&[("db/2_b.sql", &both)], 2);
+    assert_contains(&text, "2_b.sql: line 3 drops `i`");
+    let text = check_directory(&[("db/2_b.sql", create), ("db/2_b_back.sql", drop)], 2);
+    assert_contains(&text, "2_b_back.sql: line 1 drops `i`");
+    // A later version may drop the index.
+    check_directory(&[("db/2_1_b.sql", create), ("db/2_2_c.sql", drop)], 1);
+}
+
+#[test]
+fn a_report_names_the_files_that_were_skipped() {
+    let skipped = ["db/1_a.down.sql", "db/old/2_b.sql", "db/triggers.sql"];
+    let text = check_directory(&skipped.map(|name| (name, "")), 1);
+    let note = "setup: 1 of 4 files in db; skipped: old/2_b.sql, triggers.sql, 1_a.down.sql";
+    assert_contains(&text, note);
+}
+
+#[test]
+fn the_output_of_sqlite3_loads() {
+    // These are the statements of `.schema` and of `.dump`, in the versions 3.40 and 3.53.
+    let dump = r"CREATE TABLE counter(id INTEGER PRIMARY KEY AUTOINCREMENT, n int, note text);
+        CREATE TABLE sqlite_sequence(name,seq);
+        CREATE TABLE sqlite_stat1(tbl,idx,stat);
+        INSERT INTO counter VALUES(1,0,replace('a\nb','\n',char(10)));
+        INSERT INTO counter VALUES(2,0,unistr('a\u000ab'));
+        ANALYZE sqlite_schema;
+        INSERT INTO sqlite_stat1 VALUES('counter',NULL,'2');
+        PRAGMA writable_schema=ON;
+        CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);
+        DELETE FROM sqlite_sequence;
+        INSERT INTO sqlite_sequence VALUES('counter',2);
+        PRAGMA writable_schema=OFF;";
+    let text = scenario("sqlite", "setup_file = 'dump.sql'").replace(
+        "SELECT n FROM counter WHERE n <> 2",
+        "SELECT 1 FROM counter WHERE hex(note) <> '610A62'",
+    );
+    let directory = project(&[("dump.sql", dump), ("race.toml", &text)]);
+    rowlock(&directory, &["check", "race.toml"], 0);
+}
+
+#[test]
+fn the_scope_names_the_role_that_bypasses_the_policies() {
+    let dump = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);
+        ALTER TABLE counter ENABLE ROW LEVEL SECURITY; GRANT ALL ON counter TO web;
+        CREATE POLICY readable ON counter FOR SELECT TO web USING (n >= 0);";
+    let as_owner = scenario("postgres", "setup_file = 'dump.sql'").replace(":read.n", "n");
+    let as_web = as_owner.replace("count = 2", "count = 2\nconnect = 'SET ROLE web'");
+    let files = [
+        ("dump.sql", dump),
+        ("a.toml", &as_owner),
+        ("b.toml", &as_web),
+    ];
+    let directory = project(&files);
+    assert_contains(
+        &rowlock(&directory, &["check", "a.toml", "--format=json"], 0),
+        "logged in as the role postgres, which bypasses the row-level security of counter",
+    );
+    let text = rowlock(&directory, &["check", "b.toml", "--real-server=never"], 3);
+    assert_contains(&text, "row security on counter");
 }
 
 /// Migrations that would fail as one transaction, or if their down sections ran.

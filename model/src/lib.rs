@@ -34,6 +34,7 @@
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
 //!   claim library maintains.
 //! * [`mysql_script`] translates a script written for the `mysql` client into plain SQL.
+//! * [`sqlite_script`] does the same for the output of `sqlite3`.
 //! * [`setup_script`] marks the files of which a setup script consists.
 //! * [`redact`] masks secrets in text.
 //! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
@@ -78,6 +79,7 @@ pub mod server_id;
 pub mod session;
 pub mod setup_script;
 pub mod sql_text;
+pub mod sqlite_script;
 pub mod story;
 pub mod table_lock;
 pub mod value;

@@ -13,6 +13,17 @@ use crate::sql_text::{self, follows_word, skip_quoted_or_comment};
 /// `DELIMITER` command.
 const MAX_DELIMITER_BYTES: usize = 15;
 
+/// The beginnings of the statements with which a dump restores the state of replication.
+const REPLICATION: [&str; 4] = [
+    "SET @@GLOBAL.GTID_PURGED",
+    "SET GLOBAL gtid_slave_pos",
+    "CHANGE MASTER TO ",
+    "CHANGE REPLICATION SOURCE TO ",
+];
+
+/// The beginnings of the statements with which a dump creates and selects its database.
+const DATABASE: [&str; 3] = ["CREATE DATABASE ", "/*!40000 DROP DATABASE ", "USE "];
+
 /// A script for the `mysql` or `mariadb` client, translated into SQL that a server accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Translation {
@@ -139,20 +150,20 @@ impl Translation {
     }
 
     fn detach_from_server(&mut self, script: &str) {
-        let mut databases = script
+        let statements = self.statements.iter().map(|range| &script[range.clone()]);
+        // A dump without comments has no headings, but this statement for each of its databases.
+        let creates = |statement: &&str| statement.starts_with("CREATE DATABASE /*!32312 ");
+        let mut headings = script
             .lines()
             .filter(|line| line.starts_with("-- Current Database: "));
-        let first = databases.next();
-        let has_one_database = first.is_some() && databases.all(|line| Some(line) == first);
+        let has_one_database = match headings.next() {
+            Some(first) => headings.all(|line| line == first),
+            None => statements.filter(creates).count() == 1,
+        };
         for range in std::mem::take(&mut self.statements) {
             let starts = |prefix: &&str| script[range.clone()].starts_with(*prefix);
-            let is_removed = ["SET @@GLOBAL.GTID_PURGED", "SET GLOBAL gtid_slave_pos"]
-                .iter()
-                .any(starts)
-                || (has_one_database
-                    && ["CREATE DATABASE ", "/*!40000 DROP DATABASE ", "USE `"]
-                        .iter()
-                        .any(starts));
+            let is_removed =
+                REPLICATION.iter().any(starts) || (has_one_database && DATABASE.iter().any(starts));
             if is_removed {
                 let semicolon = usize::from(script[range.end..].starts_with(';'));
                 self.blank(range.start..range.end + semicolon);

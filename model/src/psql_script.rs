@@ -7,15 +7,18 @@
 //! * `COPY .. FROM stdin` and its data become an `INSERT`.
 //! * `\connect` and the statements that create its database are removed, because a setup always
 //!   runs in the database under test.
-//! * Statements that give ownership or privileges only to roles that the setup does not create are
-//!   removed. No session can assume such a role, and a real server would reject the name. The
-//!   policies of such roles are removed too, unless the setup forces row-level security on a table's
-//!   owner. The sessions are then subject to policies, and would otherwise see other rows than they should.
-//! * A dump's empty `search_path` is removed, so that statements appended to the dump can use
-//!   unqualified names. The dump itself qualifies every name.
+//! * The module `roles` creates the roles that row-level security depends on, and removes the ownership
+//!   and the privileges of the roles that do not exist.
+//! * The module `dump` adapts what `pg_dump` writes for options such as `--clean` and `--create`.
+
+mod dump;
+mod roles;
 
 use std::ops::Range;
 
+use self::dump::Dump;
+use self::roles::Roles;
+pub use self::roles::ServerRoles;
 use crate::sql_text::{first_statement, skip_quoted_or_comment, statements, unquote};
 use crate::{DbError, Dialect, setup_script};
 
@@ -28,6 +31,9 @@ pub struct Translation {
     /// `COPY` whose data is malformed. Each has its position in the script. The text must not be
     /// used as a setup unless this is empty.
     pub problems: Vec<DbError>,
+    /// A clause of the scope for each part of the script that is left out although it can affect a
+    /// session, such as the settings of a role.
+    pub omissions: Vec<String>,
     /// The ranges of `sql` whose length differs from that of their source, with the source range.
     replaced: Vec<(Range<usize>, Range<usize>)>,
 }
@@ -73,37 +79,44 @@ impl Translation {
         messages
     }
 
+    /// Appends `sql` in place of the bytes `source` of the script.
+    fn replace(&mut self, source: Range<usize>, sql: &str) {
+        if sql.is_empty() {
+            return self.blank(source.len());
+        }
+        let from = self.sql.len();
+        self.sql.push_str(sql);
+        self.replaced.push((from..self.sql.len(), source));
+    }
+
     fn blank(&mut self, length: usize) {
         self.sql.extend(std::iter::repeat_n(' ', length));
     }
 }
 
-/// Translates the `psql` script `script` into plain SQL. `setup` has all the scripts that set up
-/// the database, including this one. Statements such as `GRANT` are removed if they concern only
-/// roles that none of those scripts creates.
+/// Translates the `psql` script `script` into plain SQL, for a new server. `setup` has all the scripts
+/// that set up the database, including this one.
 pub fn translate(script: &str, setup: &[String]) -> Translation {
-    let keeps_policies = setup.iter().any(|script| forces_row_security(script));
-    translate_for_roles(script, created_roles(setup), keeps_policies)
+    translate_on(script, setup, ServerRoles::default())
+}
+
+/// Like [`translate`], for a server that may already have roles.
+pub fn translate_on(script: &str, setup: &[String], server: ServerRoles) -> Translation {
+    translate_for_roles(script, &Roles::new(script, setup, server))
 }
 
 /// Translates a script that runs concurrently with other sessions, such as a migration. Unlike in a
 /// setup, statements about unknown roles, such as `GRANT`, are kept, because they can take locks.
 pub fn translate_concurrent(script: &str) -> Translation {
-    translate_for_roles(script, None, true)
+    translate_for_roles(script, &Roles::default())
 }
 
-fn translate_for_roles(
-    script: &str,
-    roles: Option<Vec<String>>,
-    keeps_policies: bool,
-) -> Translation {
-    let context = Context {
-        roles,
-        keeps_policies,
-        is_dump: script.contains("-- PostgreSQL database dump"),
-        connects: script.lines().any(|line| line.starts_with("\\connect ")),
-    };
+fn translate_for_roles(script: &str, roles: &Roles) -> Translation {
+    let is_dump = script.contains("-- PostgreSQL database dump");
+    let connects = script.lines().any(|line| line.starts_with("\\connect "));
+    let mut dump = Dump::default();
     let mut out = Translation::default();
+    out.replace(0..0, &roles.definitions());
     let mut database = None;
     let mut at = 0;
     loop {
@@ -111,11 +124,12 @@ fn translate_for_roles(
         out.sql.push_str(&script[at..start]);
         let rest = &script[start..];
         if rest.is_empty() {
+            out.omissions = dump.omissions;
             return out;
         }
         if rest.starts_with('\\') {
             let line = rest.lines().next().unwrap_or(rest);
-            if let Err(feature) = meta_command(line, &mut database) {
+            if let Err(feature) = meta_command(line, &mut database, roles) {
                 out.problems
                     .push(DbError::unsupported(feature, Some(start)));
             }
@@ -131,16 +145,25 @@ fn translate_for_roles(
         };
         at = start + statement.len();
         let words = words(statement);
-        if starts_with(&words, &["copy"]) && after(&words, &["from", "stdin"]).is_some() {
+        let adapted = is_dump.then(|| dump.adapt(statement, &words, roles));
+        if let Some(sql) = adapted.flatten() {
+            out.replace(start..at, &sql);
+        } else if starts_with(&words, &["copy"]) && after(&words, &["from", "stdin"]).is_some() {
+            // The data begins on the next line, and psql runs the rest of this one afterwards.
+            let line = script[at..].lines().next().unwrap_or_default();
+            if !statements(line, Dialect::Postgres).is_empty() {
+                let feature = "a second statement on the line of COPY";
+                out.problems.push(DbError::unsupported(feature, Some(at)));
+            }
             let (rows, length) = copy_data(&script[at..]);
             at += length;
             let from = out.sql.len();
-            match copy_as_insert(statement, &words, rows.as_deref(), context.is_dump) {
+            match copy_as_insert(statement, &words, rows.as_deref(), is_dump) {
                 Ok(insert) => out.sql.push_str(&insert),
                 Err(problem) => out.problems.push(problem.at(start)),
             }
             out.replaced.push((from..out.sql.len(), start..at));
-        } else if context.omits(statement, &words) {
+        } else if (connects && defines_database(&words)) || roles.omits(&words) {
             out.blank(statement.len());
         } else {
             out.sql.push_str(statement);
@@ -156,131 +179,45 @@ fn is_nontransactional(statement: &str) -> bool {
         || (is_ddl.contains(&true) && after(&words, &["concurrently"]).is_some())
 }
 
-/// Facts about all the scripts that set up the database, such as the roles that they create. These
-/// determine which statements are removed when a `psql` script is translated into plain SQL.
-struct Context {
-    /// The roles that the setup creates, or `None` if any role may exist.
-    roles: Option<Vec<String>>,
-    keeps_policies: bool,
-    is_dump: bool,
-    connects: bool,
+/// Returns whether a statement creates, drops or describes a database, or gives privileges on one.
+fn defines_database(words: &[Word]) -> bool {
+    let is = |prefix: &[&str]| starts_with(words, prefix);
+    is(&["create", "database"])
+        || is(&["drop", "database"])
+        || is(&["comment", "on", "database"])
+        || ((is(&["grant"]) || is(&["revoke"])) && after(words, &["on", "database"]).is_some())
 }
 
-impl Context {
-    fn omits(&self, statement: &str, words: &[Word]) -> bool {
-        // Both statements are removed from a dump. An empty `search_path` would break unqualified
-        // names in appended SQL. `transaction_timeout = 0` is the default, and an error before
-        // PostgreSQL 17.
-        const PREAMBLE: [&str; 2] = [
-            "SELECT pg_catalog.set_config('search_path', '', false);",
-            "SET transaction_timeout = 0;",
-        ];
-        let is = |prefix: &[&str]| starts_with(words, prefix);
-        let defines_database = is(&["create", "database"])
-            || is(&["drop", "database"])
-            || is(&["comment", "on", "database"])
-            || ((is(&["grant"]) || is(&["revoke"])) && after(words, &["on", "database"]).is_some());
-        if (self.is_dump && PREAMBLE.contains(&statement)) || (self.connects && defines_database) {
-            return true;
-        }
-        let are_absent = |list: Option<&[Word]>| list.is_some_and(|list| self.are_absent(list));
-        if is(&["alter", "default", "privileges"]) && are_absent(after(words, &["for", "role"])) {
-            return true;
-        }
-        // The sessions connect as `postgres`, and its memberships decide which policies apply to them.
-        let revokes_role = is(&["revoke"]) && after(words, &["on"]).is_none();
-        if revokes_role && after(words, &["from", "postgres"]).is_some() {
-            return false;
-        }
-        if is(&["grant"]) || is(&["revoke"]) || is(&["alter", "default", "privileges"]) {
-            return are_absent(after(words, &["to"]).or_else(|| after(words, &["from"])));
-        }
-        if is(&["create", "policy"]) {
-            let mut clauses = words.split(|word| word.text == "(");
-            let roles = clauses.next().and_then(|head| after(head, &["to"]));
-            return !self.keeps_policies && are_absent(roles);
-        }
-        // `RENAME owner TO x` renames a column, and a comma separates further actions.
-        let is_sole_action = after(words, &["rename"]).is_none()
-            && (!is(&["alter", "table"]) || after(words, &[","]).is_none());
-        let owner = after(words, &["owner", "to"]).filter(|_| is(&["alter"]) && is_sole_action);
-        are_absent(owner)
-    }
-
-    /// Returns whether none of the roles in the comma-separated list at the start of `words` will
-    /// exist, because the setup does not create them. Special names such as `PUBLIC` count as
-    /// existing.
-    fn are_absent(&self, words: &[Word]) -> bool {
-        const IMPLICIT: [&str; 5] = [
-            "public",
-            "current_user",
-            "current_role",
-            "session_user",
-            "group",
-        ];
-        let Some(created) = &self.roles else {
-            return false;
-        };
-        for pair in words.chunks(2) {
-            let name = &pair[0].text;
-            if created.contains(name) || IMPLICIT.contains(&name.as_str()) {
-                return false;
-            }
-            if pair.get(1).is_none_or(|next| next.text != ",") {
-                return true;
-            }
-        }
-        false
-    }
-}
-
-/// Returns the roles that the scripts create, including inside `DO` blocks. Returns `None` if the
-/// name of one is computed at run time, as with `format('CREATE ROLE %I', ...)`, so that any role
-/// may exist.
-fn created_roles(setup: &[String]) -> Option<Vec<String>> {
-    let mut roles = Vec::new();
-    for script in setup {
-        let parts: Vec<&str> = script.split_whitespace().collect();
-        for window in parts.windows(3) {
-            let creates = window[0].to_ascii_lowercase().ends_with("create")
-                && ["role", "user", "group"]
-                    .iter()
-                    .any(|kind| window[1].eq_ignore_ascii_case(kind));
-            if !creates {
-                continue;
-            }
-            let name = window[2].split([';', '\'', '$']).next().unwrap_or_default();
-            roles.push(match name.strip_prefix('"') {
-                _ if name.is_empty() || name.contains('%') => return None,
-                Some(quoted) => quoted.strip_suffix('"')?.to_owned(),
-                None => name.to_ascii_lowercase(),
-            });
-        }
-    }
-    Some(roles)
-}
-
-/// Returns whether a script has `FORCE ROW LEVEL SECURITY`, including inside `DO` blocks.
-fn forces_row_security(script: &str) -> bool {
-    let parts: Vec<&str> = script.split_whitespace().collect();
-    parts.windows(3).any(|window| {
-        let mut pairs = window.iter().zip(["force", "row", "level"]);
-        pairs.all(|(part, word)| part.eq_ignore_ascii_case(word))
-    })
-}
-
-/// Checks that a `psql` meta-command, such as `\echo`, can be removed without changing what the
-/// script does to the database. `database` remembers the argument of the first `\connect`, because
+/// Checks that a line with a `psql` meta-command, such as `\echo`, can be removed without changing what
+/// the script does to the database. `database` remembers the argument of the first `\connect`, because
 /// connecting to a second database is an error.
-fn meta_command<'s>(line: &'s str, database: &mut Option<&'s str>) -> Result<(), String> {
+fn meta_command<'s>(
+    line: &'s str,
+    database: &mut Option<&'s str>,
+    roles: &Roles,
+) -> Result<(), String> {
     let (command, argument) = line.split_once(' ').unwrap_or((line, ""));
+    let arguments = words(argument);
+    // The second argument of `\connect` is a user, who would own the objects that follow.
+    let user = argument.split_whitespace().nth(1);
+    let changes_user = !argument.starts_with("-reuse-previous")
+        && user.is_some_and(|user| roles.is_ours(user.trim_matches(['"', ';'])));
     match command {
         "\\restrict" | "\\unrestrict" | "\\echo" | "\\encoding" | "\\timing" => Ok(()),
         "\\set" if argument.starts_with("ON_ERROR_STOP") => Ok(()),
+        "\\connect" | "\\c" if changes_user => Err("a setup that connects as a user".to_owned()),
         "\\connect" | "\\c" if *database.get_or_insert(argument) == argument => Ok(()),
         "\\connect" | "\\c" => Err("a setup that connects to several databases".to_owned()),
         _ => Err(format!("the psql meta-command {command}")),
+    }?;
+    // A backslash begins another meta-command, or returns to SQL.
+    if arguments
+        .iter()
+        .any(|word| !word.is_quoted && word.text == "\\")
+    {
+        return Err(format!("a second command on the line of {command}"));
     }
+    Ok(())
 }
 
 /// Returns the offset of the first token at or after `at`.
@@ -473,6 +410,71 @@ mod tests {
         assert!(trimmed.starts_with("missing data for column \",\" in row 2"));
         let extra = problem("2\tx\ty").unwrap();
         assert!(extra.starts_with("extra data after last expected column"));
+    }
+
+    /// Returns the translation of a dump, with single spaces between its words.
+    fn translate_dump(statements: &str, server: ServerRoles) -> String {
+        let script = format!(
+            "-- PostgreSQL database dump\n\
+             SELECT pg_catalog.set_config('search_path', '', false);\n{statements}"
+        );
+        let translation = translate_on(&script, std::slice::from_ref(&script), server);
+        assert_eq!(translation.problems, []);
+        let sql = translation.sql.replace("-- PostgreSQL database dump", "");
+        Vec::from_iter(sql.split_whitespace()).join(" ")
+    }
+
+    #[test]
+    fn a_dump_drops_its_objects_only_if_they_exist() {
+        let clean = "ALTER TABLE ONLY s.t DROP CONSTRAINT c; DROP MATERIALIZED VIEW \"S\".v; \
+            DROP SCHEMA public; CREATE SCHEMA public; DROP TABLE later;";
+        // The first two statements are those of `pg_dump --clean --if-exists`.
+        let expected = "ALTER TABLE IF EXISTS ONLY s.t DROP CONSTRAINT IF EXISTS c; \
+            DROP MATERIALIZED VIEW IF EXISTS \"S\".v; CREATE SCHEMA IF NOT EXISTS public; \
+            DROP TABLE later;";
+        assert_eq!(translate_dump(clean, ServerRoles::default()), expected);
+    }
+
+    #[test]
+    fn the_roles_that_row_security_depends_on_are_created() {
+        let kept = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; ALTER VIEW v OWNER TO viewer; \
+            CREATE POLICY p ON t TO web, \"A b\", postgres USING (true); GRANT ALL ON t TO old;";
+        let dump = format!("ALTER TABLE t OWNER TO boss; {kept} GRANT ALL ON DATABASE d TO web;");
+        let server = ServerRoles {
+            existing: vec!["old".to_owned()],
+            is_shared: false,
+        };
+        let created = r#"CREATE ROLE "A b"; CREATE ROLE "viewer"; CREATE ROLE "web";"#;
+        assert_eq!(translate_dump(&dump, server), format!("{created} {kept}"));
+    }
+
+    #[test]
+    fn a_shared_server_keeps_its_roles_as_they_are() {
+        let kept = "CREATE POLICY p ON t TO web USING (true); GRANT ALL ON t TO web;";
+        let dump = format!(
+            "{kept} CREATE POLICY q ON t TO absent USING (true); GRANT pg_monitor TO web; \
+             ALTER DATABASE other OWNER TO web;"
+        );
+        let server = ServerRoles {
+            existing: vec!["web".to_owned()],
+            is_shared: true,
+        };
+        assert_eq!(translate_dump(&dump, server), kept);
+    }
+
+    #[test]
+    fn the_rest_of_a_line_is_never_dropped() {
+        for (script, count) in [
+            ("\\echo a \\\\ DROP INDEX i;", 1),
+            ("\\timing on \\i other.sql", 1),
+            ("\\echo 'a\\nb'", 0),
+            ("COPY t FROM stdin; DROP INDEX i;\n1\n\\.\n", 1),
+            ("COPY t FROM stdin; -- rows\n1\n\\.\n", 0),
+            ("CREATE ROLE web;\n\\connect app web\n", 1),
+        ] {
+            let problems = translate(script, &[script.to_owned()]).problems;
+            assert_eq!(problems.len(), count, "{script}");
+        }
     }
 
     #[test]

@@ -34,6 +34,9 @@ pub struct Scope {
     pub switches: Option<u32>,
     /// The name of each kind of process and its number of instances.
     pub processes: Vec<(String, usize)>,
+    /// The [clause](role_clause) that names the role of the sessions, if a table has row-level security.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
     /// How HTTP requests were distributed over servers, if some processes are HTTP servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<String>,
@@ -177,6 +180,17 @@ pub fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
     }
 }
 
+/// Returns the clause for sessions that log in as `role`, in a database with row-level security. `bypassed`
+/// are the tables whose policies do not apply to that role.
+pub fn role_clause(role: &str, bypassed: &[String]) -> String {
+    let tables = match bypassed {
+        [] => return format!("logged in as the role {role}"),
+        [first, second, _, _, ..] => format!("{first}, {second} and {} more", bypassed.len() - 2),
+        _ => bypassed.join(", "),
+    };
+    format!("logged in as the role {role}, which bypasses the row-level security of {tables}")
+}
+
 /// Describes a bound on [preemptions](Bounds::preemptions), as in `statements interrupted up to twice`.
 pub(crate) fn interruptions(count: u32) -> String {
     match count {
@@ -309,6 +323,7 @@ impl Scope {
         }
         clauses.push("threads of programs not explored".to_owned());
         clauses.push("default plans only".to_owned());
+        clauses.extend(self.role.clone());
         clauses.extend(self.omissions.iter().cloned());
         clauses
     }
@@ -323,6 +338,7 @@ impl Scope {
         let bounds = &self.bounds;
         let each = if is_brief { "" } else { " per process" };
         let mut clauses = Vec::from_iter(self.deployment.clone());
+        clauses.extend(self.role.clone());
         clauses.push(self.faults());
         if bounds.clock > 0 {
             if self.uses(BoundKind::Clock) {

@@ -363,7 +363,7 @@ pub fn read_setup(
     let mut files = Vec::new();
     for value in values {
         match setup_sql(value) {
-            None => files.extend(read_setup_files(value)?),
+            None => files.extend(read_setup_files(value, dialect)?),
             Some(name) if value.exists() => {
                 return Err(Failure::Usage(format!(
                     "--setup: `{name}` would be run as SQL; to read that path, write `./{name}`"
@@ -377,8 +377,8 @@ pub fn read_setup(
 }
 
 /// Reads an SQL file or the migrations in a directory.
-pub fn read_setup_files(path: &Path) -> Result<Vec<Source>, Failure> {
-    setup::read(path).map_err(|error| {
+pub fn read_setup_files(path: &Path, dialect: Dialect) -> Result<Vec<Source>, Failure> {
+    setup::read(path, dialect).map_err(|error| {
         let problem = Diagnostic::file(error.path.display().to_string(), error.message);
         Failure::Files(vec![problem])
     })

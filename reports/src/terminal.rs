@@ -271,6 +271,7 @@ impl CaseResult {
         }
         let kinds = scope.bounds.faults();
         let mut clauses = vec![scope.participants()];
+        clauses.extend(scope.role.clone());
         clauses.push(match kinds[..] {
             [] => "no faults".to_owned(),
             _ => "one fault at a time".to_owned(),

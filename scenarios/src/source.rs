@@ -22,6 +22,8 @@ pub struct Source {
     pub text: Arc<str>,
     /// If the text lists the values of options instead: the name and the place of each.
     pub(crate) options: Vec<(&'static str, Range<usize>)>,
+    /// If the file is the first migration of a directory: a sentence that names the files which are not run.
+    pub(crate) skipped_files: Option<Arc<str>>,
 }
 
 /// A line and column in a file. Both start at 1, and columns count characters.
@@ -46,6 +48,7 @@ impl Source {
             path: path.into(),
             text: text.into(),
             options: Vec::new(),
+            skipped_files: None,
         }
     }
 

@@ -59,6 +59,18 @@ fn a_mariadb_dump_loads() {
 }
 
 #[test]
+fn a_dump_without_comments_loses_its_database_and_its_source() {
+    // These statements are from `--skip-comments --skip-quote-names --databases --source-data`.
+    let dump = "/*!40101 SET @OLD_SQL_MODE=@@SQL_MODE */;
+        CHANGE REPLICATION SOURCE TO SOURCE_LOG_FILE='binlog.000001', SOURCE_LOG_POS=2223;
+        CREATE DATABASE /*!32312 IF NOT EXISTS*/ `app`;
+        USE app;
+        CREATE TABLE t (id int);";
+    let mut db = load(Flavor::MYSQL, dump).unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(run(&mut db, "SELECT count(*) FROM t"), "0");
+}
+
+#[test]
 fn a_mistake_in_the_setup_is_reported_with_its_position() {
     let script = "CREATE TABLE t (id int);\nCREATE TABLE u (id int NOT NUL);";
     let error = load(Flavor::MYSQL, script).expect_err("an error");

@@ -30,6 +30,14 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         on_postgres("omits_the_default_delay", omits_the_default_delay),
         on_postgres("omits_the_default_advance", omits_the_default_advance),
         on_postgres("obeys_forced_policies", obeys_forced_policies),
+        on_postgres(
+            "applies_the_policies_of_a_dump",
+            applies_the_policies_of_a_dump,
+        ),
+        on_postgres(
+            "applies_the_settings_of_a_dump",
+            applies_the_settings_of_a_dump,
+        ),
         on_postgres("obeys_the_option", obeys_the_option),
         long(on_postgres("imports_a_setup", imports_a_setup)),
         on_postgres("imports_a_rejected_function", imports_a_rejected_function),
@@ -152,6 +160,37 @@ fn continues() -> TestResult {
     Ok(())
 }
 
+/// A dump names a role that it does not create. Its policy hides the only row, so sessions with that role
+/// both insert another.
+fn applies_the_policies_of_a_dump() -> TestResult {
+    let setup = format!(
+        "{TABLE}; INSERT INTO doc VALUES ('dogs'); ALTER TABLE doc ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON doc TO web USING (body = 'cats'); GRANT ALL ON doc TO web"
+    );
+    let as_owner = scenario("postgres", &setup, READ, INSERT).replace("> 1", "> 2");
+    let as_web = as_owner.replace("count = 2", "count = 2\nconnect = 'SET ROLE web'");
+    let (cases, _) = check(&[as_web], &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "row security on doc");
+    let update = "UPDATE doc SET body = 'birds'";
+    let updates = scenario("postgres", &setup, "SELECT 1 WHERE false", update);
+    let (cases, _) = check(&[updates], &["--on", "postgres"], 0)?;
+    let bypass = "the role postgres, which bypasses the row-level security of doc";
+    assert_case(&cases[0], "holds", "scope", bypass);
+    Ok(())
+}
+
+/// The sessions insert their rows only if the setting of the dumped database applies to them.
+fn applies_the_settings_of_a_dump() -> TestResult {
+    let dump = format!(
+        "-- PostgreSQL database dump\nCREATE DATABASE app;\n\\connect app\n\
+         ALTER DATABASE app SET \"TimeZone\" TO 'Asia/Tokyo';\n{TABLE};"
+    );
+    let read = "SELECT 1 FROM doc UNION SELECT 1 WHERE current_setting('TimeZone') <> 'Asia/Tokyo'";
+    let (cases, _) = check(&[scenario("postgres", &dump, read, INSERT)], &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "continued on PostgreSQL");
+    Ok(())
+}
+
 /// The policy hides the document of another tenant, so both sessions insert one. The property sees all three.
 fn obeys_forced_policies() -> TestResult {
     let with_policy = |force: &str, role: &str| {
@@ -176,20 +215,13 @@ fn obeys_forced_policies() -> TestResult {
     assert_case(&cases[0], "violated", "notes", "policy own on doc");
     // The owner sees the row that the policy would hide, so no process tries to insert another.
     assert_case(&cases[1], "vacuous", "detail", "tried to write `doc`");
-    assert_case(
-        &cases[1],
-        "vacuous",
-        "notes",
-        "row-level security of doc does not apply",
-    );
+    let bypass = "the role postgres, which bypasses the row-level security of doc";
+    assert_case(&cases[1], "vacuous", "scope", bypass);
+    // Rowlock creates the missing role, and the sessions are members of it.
+    assert_case(&cases[2], "violated", "notes", "policy own on doc");
     assert_case(&cases[3], "violated", "notes", "continued on PostgreSQL");
     // The last policy rejects the new row, which is no reason to bypass it.
     assert!(!errors.contains("--no-sandbox"), "{errors}");
-    assert_eq!(cases[2]["verdict"], "unsupported");
-    assert!(
-        errors.contains(r#"role "absent" does not exist"#),
-        "{errors}"
-    );
     Ok(())
 }
 

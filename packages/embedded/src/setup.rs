@@ -30,11 +30,12 @@ pub trait SetupFile: Sized {
 
 impl SetupFile for Explorer {
     fn setup_file(self, path: impl AsRef<Path>) -> Explorer {
-        let files = match setup::read(path.as_ref()) {
+        let dialect = self.database().dialect();
+        let files = match setup::read(path.as_ref(), dialect) {
             Ok(files) => files,
             Err(error) => panic!("cannot load the setup: {error}"),
         };
-        match Setup::from_files(&files, self.database().dialect()) {
+        match Setup::from_files(&files, dialect) {
             Some(setup) => self.setup(&*setup.text),
             None => self,
         }

@@ -114,6 +114,9 @@ impl<'a> Checker<'a> {
         if let Err(failure) = completed.flatten() {
             add_failure(&mut report, failure);
         }
+        if let Some(result) = &mut report.result {
+            add_setup_omissions(selected.case, result);
+        }
         self.config.html.finish_case(&report);
         report
     }
@@ -410,6 +413,17 @@ impl<'a> Checker<'a> {
             ),
             Err(_) => format!("first run rowlock check {scenario} --write-schedules DIR"),
         })
+    }
+}
+
+/// States in `result` which files and statements of the setup of `case` have not run.
+fn add_setup_omissions(case: &Case, result: &mut CaseResult) {
+    for setup in case.setup_scripts() {
+        let skipped = setup.skipped_files().map(str::to_owned);
+        result.notes.extend(skipped.map(Remark::from));
+        if let Some(found) = &mut result.exploration {
+            found.scope.omissions.extend(setup.omissions(case.database));
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::psql_script::{self, ServerRoles};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{Blocked, HarnessError};
@@ -29,6 +30,10 @@ pub(crate) const POOLER_NEEDS_TEMPORARY_SERVER: &str = "a connection pooler need
 /// A query for the timeouts that a server, a database, a role or a URL has changed, in milliseconds.
 const CHANGED_TIMEOUTS: &str = "SELECT name, setting FROM pg_catalog.pg_settings \
      WHERE name LIKE '%timeout' AND setting <> boot_val";
+
+/// A query for the roles that a setup or the server's administrator has created.
+pub(crate) const EXISTING_ROLES: &str = "SELECT rolname::text FROM pg_catalog.pg_roles \
+     WHERE oid >= 16384 AND rolname NOT IN ('postgres', 'rowlock_bypassrls')";
 
 /// The part of the server that the harness may modify.
 #[derive(Debug)]
@@ -316,7 +321,11 @@ impl PostgresHarness {
             .await
             .map_err(with_context("cannot connect for the setup"))?;
         for script in setup {
-            let translation = rowlock_model::psql_script::translate(script, setup);
+            let roles = ServerRoles {
+                existing: query_strings(&mut session, EXISTING_ROLES).await?,
+                is_shared: self.server().is_none(),
+            };
+            let translation = psql_script::translate_on(script, setup, roles);
             if let Some(problem) = translation.problems.first() {
                 return Err(HarnessError::setup(problem.clone()));
             }

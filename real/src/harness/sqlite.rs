@@ -114,7 +114,8 @@ impl SqliteHarness {
             .map_err(with_context("cannot open the database file"))?;
         for script in setup {
             self.record_sql(script);
-            super::run_setup_script(&mut session, script).await?;
+            let sql = rowlock_model::sqlite_script::translate(script);
+            super::run_setup_script(&mut session, &sql).await?;
         }
         session
             .close()

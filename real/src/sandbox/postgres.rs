@@ -15,7 +15,7 @@ pub(crate) const ADMIN: &str = "rowlock_admin";
 
 /// The name of a role that has the privileges of `postgres`, and also bypasses row-level security.
 /// Rowlock's own sessions switch to this role, and the sessions of the processes under test do not.
-/// The name is also hard-coded in the queries `DROP_ROLES` and `CREATED_ROLES`.
+/// The name is also hard-coded in the queries `DROP_ROLES`, `EXISTING_ROLES` and `CREATED_ROLES`.
 pub(crate) const UNRESTRICTED: &str = "rowlock_bypassrls";
 
 /// The contents of `pg_hba.conf`. The role `postgres`, which the sessions under test use, needs no

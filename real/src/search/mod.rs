@@ -587,7 +587,7 @@ fn scope(runner: &ServerRunner<'_>, orders: Orders) -> Scope {
 /// apply to the processes, because their role is the owner or a superuser. Returns `None` if there
 /// is no such table.
 fn skipped_policies_note(database: &Database) -> Option<Note> {
-    let tables = database.dbms.tables_with_skipped_policies();
+    let (_, tables) = database.dbms.row_security()?;
     let text = format!(
         "the row-level security of {} does not apply to the database role that the processes \
          use, because that role is the table's owner or a superuser; unless they use SET \

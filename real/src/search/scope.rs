@@ -1,7 +1,7 @@
 //! Describes what a verdict on a real database applies to.
 
 use rowlock_model::Guarantee;
-use rowlock_model::scope::{BackendKind, BoundKind, Scope};
+use rowlock_model::scope::{BackendKind, BoundKind, Scope, role_clause};
 use rowlock_model::verdict::Bounds;
 use rowlock_scenarios::Case;
 
@@ -12,7 +12,9 @@ pub(crate) fn scope_on(database: &Database, case: &Case) -> Scope {
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     let is_on_sqlite = case.has_programs_on_sqlite();
     let unused = [BoundKind::Preemptions, BoundKind::Plans];
+    let row_security = database.dbms.row_security();
     Scope {
+        role: row_security.map(|(role, bypassed)| role_clause(&role, &bypassed)),
         schedules_file_locks: is_on_sqlite,
         unused: unused.into_iter().filter(|_| is_on_sqlite).collect(),
         server: database.dbms.version(),

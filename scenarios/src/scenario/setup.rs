@@ -123,7 +123,7 @@ fn script(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Opti
     let mut pieces = Vec::from_iter(files.iter().map(piece));
     for value in values {
         if setup::is_path(&value.text) {
-            pieces.extend(read_paths(vec![value], reader)?.iter().map(piece));
+            pieces.extend(read_paths(vec![value], database, reader)?.iter().map(piece));
         } else {
             pieces.push(Piece::inline(&source, value));
         }
@@ -143,7 +143,7 @@ pub(super) fn read_files(
     database: Dialect,
     reader: &mut Reader,
 ) -> Option<Vec<Source>> {
-    read_paths(values(table, key, database, reader), reader)
+    read_paths(values(table, key, database, reader), database, reader)
 }
 
 /// Reads a key that holds a string, a list of strings, or a string for each database.
@@ -161,7 +161,7 @@ fn values(
 }
 
 /// Reads files and migrations directories of the scenario's project. Returns `None` if they are too large.
-fn read_paths(paths: Vec<Text>, reader: &mut Reader) -> Option<Vec<Source>> {
+fn read_paths(paths: Vec<Text>, database: Dialect, reader: &mut Reader) -> Option<Vec<Source>> {
     let source = reader.source.clone();
     let base = directory(&source);
     let mut sources = Vec::new();
@@ -173,7 +173,7 @@ fn read_paths(paths: Vec<Text>, reader: &mut Reader) -> Option<Vec<Source>> {
             reader.problem(path.span, message);
             return None;
         }
-        match setup::read_in(&Project::of(Path::new(&*source.path)), &full) {
+        match setup::read_in(&Project::of(Path::new(&*source.path)), &full, database) {
             Ok(found) => {
                 reader.setup_bytes += found.iter().map(|file| file.text.len()).sum::<usize>();
                 sources.extend(found);

@@ -3,6 +3,7 @@
 //! The supported layouts are described in `docs/schemas.md`.
 
 mod migrations;
+mod undo;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -101,26 +102,47 @@ pub fn is_path(value: &str) -> bool {
 ///
 /// # Errors
 /// Fails if a file cannot be read or is not UTF-8, or if a directory has no migrations, has one
-/// that is not written in SQL, or does not determine their order.
-pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
+/// that is not written in SQL, or does not determine their order. Also fails if a migration seems to revert itself.
+pub fn read(path: &Path, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
     if path.is_dir() {
-        read_in(&Project::of(path), path)
-    } else {
-        Ok(vec![script(path, files::read_named(path))?])
+        return read_in(&Project::of(path), path, dialect);
     }
+    single(script(path, files::read_named(path))?, dialect)
 }
 
 /// Like [`read`], for a path that an input of `project` names.
-pub(crate) fn read_in(project: &Project, path: &Path) -> Result<Vec<Source>, LoadError> {
-    let files = if path.is_dir() {
-        migrations::in_order(project, path)?
-    } else {
-        vec![path.to_owned()]
+pub(crate) fn read_in(
+    project: &Project,
+    path: &Path,
+    dialect: Dialect,
+) -> Result<Vec<Source>, LoadError> {
+    let read = |file: &Path| script(file, project.read(file));
+    if !path.is_dir() {
+        return single(read(path)?, dialect);
+    }
+    let found = migrations::in_order(project, path)?;
+    let files = found.files.iter().map(|file| read(file));
+    let mut files = files.collect::<Result<Vec<Source>, LoadError>>()?;
+    let is_same_version = |a: &Source, b: &Source| {
+        migrations::is_same_version(Path::new(&*a.path), Path::new(&*b.path))
     };
-    files
-        .iter()
-        .map(|file| script(file, project.read(file)))
-        .collect()
+    for files in files.chunk_by(is_same_version) {
+        undo::check(files, dialect)?;
+    }
+    if let Some(first) = files.first_mut() {
+        first.skipped_files = found.skipped.map(Into::into);
+    }
+    Ok(files)
+}
+
+/// Accepts a file that the user has named. Unless it has a version, as a migration does, it may drop any
+/// of its objects, for example a trigger that the simulator lacks.
+fn single(file: Source, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
+    let files = vec![file];
+    if migrations::version_of(Path::new(&*files[0].path)).is_some() {
+        undo::check(&files, dialect)?;
+    }
+    Ok(files)
 }
 
 fn script(file: &Path, bytes: std::io::Result<Vec<u8>>) -> Result<Source, LoadError> {
@@ -180,6 +202,23 @@ impl Setup {
     /// Returns the files that the script consists of.
     pub fn sources(&self) -> impl Iterator<Item = &Source> {
         self.parts.iter().map(|part| &part.source)
+    }
+
+    /// Returns a sentence for each directory of migrations, which names the files in it that are not run.
+    pub fn skipped_files(&self) -> impl Iterator<Item = &str> {
+        self.sources()
+            .filter_map(|source| source.skipped_files.as_deref())
+    }
+
+    /// Returns the clauses of the scope for the parts of a dump that describe its original database, and that
+    /// do not apply to the database under test.
+    pub fn omissions(&self, dialect: Dialect) -> Vec<String> {
+        // Only a dump that connects to its database describes it, and a translation can be costly.
+        let connects = |line: &str| line.starts_with("\\connect ");
+        if dialect != Dialect::Postgres || !self.text.lines().any(connects) {
+            return Vec::new();
+        }
+        psql_script::translate_concurrent(&self.text).omissions
     }
 
     /// Maps a byte offset in the script to a file and a range in it. Without an offset, returns the

@@ -406,6 +406,17 @@ pub trait Configure: Database {
         false
     }
 
+    /// Returns the roles that clients have created.
+    fn roles(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the [clause](rowlock_model::scope::role_clause) that names the role of the sessions, if
+    /// that role bypasses the row-level security of a table.
+    fn role_clause(&self) -> Option<String> {
+        None
+    }
+
     /// Makes the server maintain the data for its system views (locks, sessions), and include it in
     /// the fingerprint, as if a statement had read them. Not affected by undo.
     fn enable_system_views(&mut self);

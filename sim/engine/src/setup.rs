@@ -1,8 +1,8 @@
 //! Runs the setup scripts of a test on a simulated server.
 
-use rowlock_model::psql_script::{self, Translation};
+use rowlock_model::psql_script::{self, ServerRoles, Translation};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, ErrorClass, setup_script, sql_text};
+use rowlock_model::{DbError, Dialect, ErrorClass, setup_script, sql_text, sqlite_script};
 
 use crate::database::{BoxedEngine, Progress, Request, Response};
 use crate::{interrupt, panics};
@@ -14,10 +14,14 @@ use crate::{interrupt, panics};
 /// the script has others, its message lists all of them with their line numbers.
 pub fn run(db: &mut BoxedEngine, script: &str, setup: &[String]) -> Result<(), DbError> {
     let is_postgres = db.dialect() == Dialect::Postgres;
-    let translation = if is_postgres {
-        psql_script::translate(script, setup)
-    } else {
-        Translation::verbatim(script)
+    let roles = ServerRoles {
+        existing: db.roles(),
+        is_shared: false,
+    };
+    let translation = match db.dialect() {
+        Dialect::Postgres => psql_script::translate_on(script, setup, roles),
+        Dialect::Sqlite => Translation::verbatim(&sqlite_script::translate_for_simulator(script)),
+        Dialect::MySql | Dialect::MariaDb => Translation::verbatim(script),
     };
     let untouched = is_postgres.then(|| db.clone());
     let error = match translation.problems.first() {

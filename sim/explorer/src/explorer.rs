@@ -564,6 +564,10 @@ impl Explorer {
                 return conclude(abort, scope, Vec::new());
             }
         }
+        let scope = Scope {
+            role: self.db.role_clause(),
+            ..scope
+        };
         let mut checks = PropertyChecker {
             properties: self.properties,
             occurred: Vec::new(),
@@ -737,6 +741,7 @@ impl Explorer {
             pool_size: self.db.pool_size(),
             detects_crashes_immediately: self.detect_crashes_immediately,
             allows_blocked_forever: self.allow_blocked_forever,
+            role: None,
             deployment: None,
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),

@@ -65,10 +65,10 @@ enum Format {
 /// Prints the locks.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let limits = crate::config::parse_resources(&args.resources)?;
-    // Ctrl-C must still end a wait for standard input.
-    let sql = read_statements(&args.sql)?;
-    crate::interrupt::install_handler();
     let version = parse_target(&args.on)?;
+    // Ctrl-C must still end a wait for standard input.
+    let sql = read_statements(&args.sql, version.dialect())?;
+    crate::interrupt::install_handler();
     let options = LockOptions {
         version,
         setup: args.setup.clone(),
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Returns the SQL that the argument is or names.
-fn read_statements(argument: &str) -> Result<Source, Failure> {
+fn read_statements(argument: &str, dialect: Dialect) -> Result<Source, Failure> {
     if argument == "-" {
         let invalid = |cause: &str| Failure::Usage(format!("standard input: {cause}"));
         return match io::read_to_string(io::stdin().take(INPUT_MAX + 1)) {
@@ -106,7 +106,7 @@ fn read_statements(argument: &str) -> Result<Source, Failure> {
     if !is_path && !path.exists() {
         return Ok(Source::new("statement", argument));
     }
-    match <[Source; 1]>::try_from(read_setup_files(path)?) {
+    match <[Source; 1]>::try_from(read_setup_files(path, dialect)?) {
         Ok([file]) => Ok(file),
         Err(_) => Err(Failure::Usage(format!(
             "{argument} has several migrations; name one, and pass the earlier ones to --setup"

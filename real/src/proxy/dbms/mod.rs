@@ -223,10 +223,10 @@ pub(crate) trait Dbms: std::fmt::Debug + Send {
         None
     }
 
-    /// Returns the tables whose row security policies do not apply to a new session, because the
-    /// session's role owns the table or bypasses row security.
-    fn tables_with_skipped_policies(&self) -> Vec<String> {
-        Vec::new()
+    /// If a table has row security, returns the role of a new session, and the tables whose policies do not
+    /// apply to that role because it owns them or bypasses row security.
+    fn row_security(&self) -> Option<(String, Vec<String>)> {
+        None
     }
 
     /// Returns a script that creates the schema and the rows of the database.

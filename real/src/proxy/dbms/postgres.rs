@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::psql_script::ServerRoles;
 use rowlock_model::sql_text::{Statement, Token};
 use rowlock_model::{DbError, Dialect, ErrorClass, Isolation, Value, psql_script};
 use rowlock_program::WireProtocol;
@@ -15,7 +16,7 @@ use super::{Dbms, DbmsInfo, Handshake, Setup};
 use crate::client::{DbSession, STATEMENT_TIMEOUT};
 use crate::error::from_io;
 use crate::harness::free::POSTGRES_DELAYS;
-use crate::harness::postgres::{PostgresHarness, blockers_query};
+use crate::harness::postgres::{EXISTING_ROLES, PostgresHarness, blockers_query};
 use crate::postgres::PostgresTarget;
 use crate::postgres::frontend::PROTOCOL_3_0;
 use crate::proxy::connection::{Connection, Pooled};
@@ -33,8 +34,10 @@ const TEMPLATE: &str = "rowlock_template";
 /// programs.
 const SPARE_BACKENDS_MAX: usize = 8;
 
-const SKIPPED_POLICIES: &str = "SELECT relname::text FROM pg_catalog.pg_class \
-    WHERE relrowsecurity AND NOT pg_catalog.row_security_active(oid) ORDER BY 1";
+/// A query for each table with row-level security, the session's role, and whether the policies apply to it.
+const SECURED_TABLES: &str = "SELECT pg_catalog.regexp_replace(relname, '^rowlock_gated_', ''), \
+    current_user::text, pg_catalog.row_security_active(oid)::int::text \
+    FROM pg_catalog.pg_class WHERE relrowsecurity ORDER BY 1";
 
 /// A statement that advances each sequence by a different amount, so that the generated keys differ
 /// from those of a normal run. It skips the sequences whose range is too small for that.
@@ -374,13 +377,14 @@ impl Dbms for Postgres {
         Some(self.target(None).bypass_row_security())
     }
 
-    fn tables_with_skipped_policies(&self) -> Vec<String> {
-        let Ok(mut session) = DbSession::connect(&self.target(None), "observer") else {
-            return Vec::new();
-        };
-        let tables = dump::text_rows(&mut session, SKIPPED_POLICIES);
+    fn row_security(&self) -> Option<(String, Vec<String>)> {
+        let mut session = DbSession::connect(&self.target(None), "observer").ok()?;
+        let tables = dump::text_rows(&mut session, SECURED_TABLES);
         session.close(Duration::from_secs(1));
-        tables.unwrap_or_default().concat()
+        let tables = tables.ok()?;
+        let role = tables.first()?[1].clone();
+        let bypassed = tables.iter().filter(|row| row[2] == "0");
+        Some((role, bypassed.map(|row| row[0].clone()).collect()))
     }
 
     fn dump(&self, observer: &mut DbSession) -> Result<String, String> {
@@ -401,7 +405,12 @@ impl Dbms for Postgres {
         let target = &self.target(None);
         let session = DbSession::connect(target, "setup");
         let mut session = session.map_err(Halt::server("cannot connect for the setup"))?;
-        let script = psql_script::translate(text, &[text.to_owned()]);
+        let existing = dump::text_rows(&mut session, EXISTING_ROLES).map_err(Halt::invalid)?;
+        let roles = ServerRoles {
+            existing: existing.concat(),
+            is_shared: self.harness.borrow().server().is_none(),
+        };
+        let script = psql_script::translate_on(text, &[text.to_owned()], roles);
         if let Some(problem) = script.problems.first() {
             return Err(Halt::invalid(if problem.class == ErrorClass::Unsupported {
                 let feature = problem.feature();

@@ -355,7 +355,8 @@ impl Dbms for Sqlite {
         if let Some(micros) = self.setup_micros.get() {
             template.set_time(micros).map_err(unusable)?;
         }
-        template.run_script(text).map_err(|error| {
+        let sql = rowlock_model::sqlite_script::translate(text);
+        template.run_script(&sql).map_err(|error| {
             let hint = if template.is_empty() {
                 "; a setup starts from an empty file, so it must create the tables"
             } else {

@@ -596,6 +596,14 @@ impl<D: Poolable> Configure for Pooler<D> {
         self.db.set_loading(is_loading);
     }
 
+    fn roles(&self) -> Vec<String> {
+        self.db.roles()
+    }
+
+    fn role_clause(&self) -> Option<String> {
+        self.db.role_clause()
+    }
+
     fn enable_system_views(&mut self) {
         self.db.enable_system_views();
     }

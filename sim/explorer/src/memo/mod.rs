@@ -263,6 +263,14 @@ impl Configure for Memoized {
         self.0.get_mut().change(|db| db.set_loading(is_loading));
     }
 
+    fn roles(&self) -> Vec<String> {
+        self.0.borrow().db.roles()
+    }
+
+    fn role_clause(&self) -> Option<String> {
+        self.0.borrow().db.role_clause()
+    }
+
     fn enable_system_views(&mut self) {
         self.0.get_mut().configure(|db| db.enable_system_views());
     }

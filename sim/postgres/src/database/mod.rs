@@ -670,6 +670,16 @@ impl Configure for Postgres {
         self.store.setup_oids = self.store.catalog_unrecorded().assigned_oids();
     }
 
+    fn roles(&self) -> Vec<String> {
+        let (schema, _) = self.store.catalog_unrecorded().view(None);
+        schema.roles.keys().map(ToString::to_string).collect()
+    }
+
+    fn role_clause(&self) -> Option<String> {
+        let (schema, _) = self.store.catalog_unrecorded().view(None);
+        schema.role_clause()
+    }
+
     fn enable_system_views(&mut self) {
         self.store.track_views();
     }

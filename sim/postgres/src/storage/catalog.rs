@@ -597,10 +597,6 @@ impl catalog::Catalog for Schema {
         &self.unmodeled
     }
 
-    fn has_ordinary_roles(&self) -> bool {
-        self.roles.values().any(|is_superuser| !is_superuser)
-    }
-
     fn is_loading(&self) -> bool {
         self.is_loading
     }

@@ -4,11 +4,12 @@
 //! `SET ROLE`. The superuser owns all tables. The simulator does not check which columns a
 //! statement reads. A data-modifying statement is therefore allowed if the role has all privileges
 //! on each of its tables, and rejected if the role has none on one of them. Cases in between are
-//! not modeled.
+//! not modeled. Neither is row-level security, which only a superuser bypasses.
 
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
+use rowlock_model::scope::role_clause;
 use rowlock_model::{DbError, Notice, PostgresVersion, QueryResult};
 use rowlock_sql_postgres::parse::control::{Privilege, RelationName, TableLockMode};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
@@ -34,13 +35,34 @@ impl Schema {
         role == SUPERUSER || self.roles.get(role) == Some(&true)
     }
 
-    /// Rejects a statement of a role that is not a superuser if its privileges are not known.
-    fn check_privileges_modeled(&self) -> Result<(), DbError> {
-        let mut objects = self.unmodeled.iter();
-        match objects.find(|object| object.kind == ObjectKind::Privileges) {
+    /// Rejects a statement of a role that is not a superuser if its privileges are not known, or
+    /// if one of its tables has row-level security.
+    fn check_privileges_modeled(&self, planned: &Planned) -> Result<(), DbError> {
+        let locks = planned.plan.locks.iter();
+        let tables = locks.filter_map(|lock| self.tables.get(&lock.table.id));
+        let on_tables = tables.flat_map(|table| table.unmodeled.iter());
+        let mut objects = on_tables.chain(self.unmodeled.iter());
+        let kinds = [ObjectKind::RowSecurity, ObjectKind::Privileges];
+        match objects.find(|object| kinds.contains(&object.kind)) {
             Some(object) => Err(DbError::unsupported(object, None)),
             None => Ok(()),
         }
+    }
+
+    /// Returns the clause of the scope that names the tables whose row-level security a new session bypasses,
+    /// if there are any. A table that forces it on its owner cannot be used at all.
+    pub(crate) fn role_clause(&self) -> Option<String> {
+        let mut bypassed = Vec::new();
+        for table in self.tables.values() {
+            let objects = || table.unmodeled.iter();
+            if objects().any(|object| object.kind == ObjectKind::RowSecurity)
+                && !objects().any(|object| object.forces_row_security())
+            {
+                bypassed.push(table.name.to_string());
+            }
+        }
+        bypassed.sort();
+        (!bypassed.is_empty()).then(|| role_clause(SUPERUSER, &bypassed))
     }
 
     fn has_privilege(&self, role: &str, table: RelId, privilege: Privilege) -> bool {
@@ -105,7 +127,7 @@ impl crate::Store {
                 .all(|p| schema.has_privilege(&role, lock.table.id, *p))
         };
         if !schema.is_superuser(&role) {
-            schema.check_privileges_modeled()?;
+            schema.check_privileges_modeled(planned)?;
         }
         let is_ddl = matches!(planned.plan.kind, PlanKind::Ddl(_));
         if schema.is_superuser(&role) || (!is_ddl && planned.plan.locks.iter().all(is_granted)) {
@@ -130,7 +152,7 @@ impl Postgres {
             return Ok(());
         };
         let schema = self.schema(session);
-        schema.check_privileges_modeled()?;
+        schema.check_privileges_modeled(planned)?;
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
             let Ddl::Truncate { tables, .. } = &**ddl else {
                 return self

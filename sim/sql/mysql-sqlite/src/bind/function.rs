@@ -395,6 +395,8 @@ impl Binder<'_> {
             "TYPEOF" => (F::TypeOf, 1, 1),
             "QUOTE" => (F::Quote, 1, 1),
             "UNICODE" => (F::Unicode, 1, 1),
+            "CHAR" => (F::SqliteChar, 0, VARIADIC),
+            "UNISTR" => (F::SqliteUnistr, 1, 1),
             "CONCAT" => (F::Concat, 1, VARIADIC),
             "CONCAT_WS" => (F::ConcatWs, 2, VARIADIC),
             "DATETIME" => (F::SqliteDateTime, 0, VARIADIC),

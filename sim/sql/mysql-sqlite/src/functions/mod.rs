@@ -1,6 +1,7 @@
 //! Built-in scalar functions whose result depends only on their arguments.
 
 pub(crate) mod arithmetic;
+mod code_points;
 pub(crate) mod encode;
 pub(crate) mod json;
 pub(crate) mod mysql_time;
@@ -244,6 +245,10 @@ pub enum Function {
     RegexpReplace,
     /// `REGEXP_SUBSTR(x, pattern)`, followed by the name of the collation.
     RegexpSubstr,
+    /// `char(x, ..)` (SQLite).
+    SqliteChar,
+    /// `unistr(x)` (SQLite).
+    SqliteUnistr,
 }
 
 impl Function {
@@ -398,6 +403,10 @@ pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Valu
         | Function::SqliteJulianDay
         | Function::SqliteUnixEpoch
         | Function::SqliteStrftime => return sqlite_time::call(function, args),
+        Function::SqliteChar => return Ok(code_points::from_numbers(args)?),
+        Function::SqliteUnistr if !args[0].is_null() => {
+            return Ok(code_points::unescape(&sqlite_text(&args[0]))?);
+        }
         Function::Quote => return Ok(quote(&args[0], dialect)),
         json if json.is_json() => return json::call(function, function.json_name(), args, dialect),
         _ => {}

@@ -185,11 +185,21 @@ impl Binder<'_> {
     }
 
     /// Records the dependencies that follow from using the statement's tables in any way.
-    pub(super) fn depend_on_tables(&self) {
+    ///
+    /// The owner bypasses the policies of a table unless they are forced, and the executor rejects the use of the
+    /// table by any other role. Only a statement that may change the schema depends on them regardless.
+    pub(super) fn depend_on_tables(&self, may_change_schema: bool) {
         for table in self.references.tables() {
+            let is_forced = |member: &Arc<Table>| {
+                let mut objects = member.unmodeled.iter();
+                objects.any(|object| object.forces_row_security())
+            };
             self.depend_on_family(table, |object| match object.kind {
-                ObjectKind::RowSecurity => self.catalog.has_ordinary_roles(),
-                kind => matches!(kind, ObjectKind::Relation | ObjectKind::Policy),
+                ObjectKind::Policy | ObjectKind::RowSecurity => {
+                    (may_change_schema && object.kind == ObjectKind::Policy)
+                        || self.family(table).iter().any(is_forced)
+                }
+                kind => kind == ObjectKind::Relation,
             });
         }
     }

@@ -251,7 +251,7 @@ fn bind_once(statement: &Statement, binder: &mut Binder<'_>) -> Result<Plan, Pla
             let result = binder.statement(tree);
             let result =
                 result.and_then(|bound| binder.planning_error.take().map_or(Ok(bound), Err));
-            binder.depend_on_tables();
+            binder.depend_on_tables(false);
             binder.settle(0, result)
         }
         StatementKind::Data(tree) => binder.bind_or_record(|this| this.statement(tree)),

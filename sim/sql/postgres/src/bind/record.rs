@@ -79,7 +79,7 @@ impl Binder<'_> {
             return super::unsupported(trigger, self.begin);
         }
         let result = bind(self);
-        self.depend_on_tables();
+        self.depend_on_tables(true);
         let error = match self.settle(0, result) {
             Ok(bound) => return Ok(bound),
             Err(error) => error,

@@ -315,7 +315,9 @@ impl Outline {
             ObjectKind::Index | ObjectKind::Policy => {
                 tokens.expect_word("ON").ok()?;
                 tokens.eat_word("ONLY");
-                self.events = Events::STORES;
+                if self.kind == ObjectKind::Index {
+                    self.events = Events::STORES;
+                }
             }
             _ => return Some(()),
         }

@@ -817,11 +817,6 @@ pub trait Catalog {
         &[]
     }
 
-    /// Returns whether a role exists that is not a superuser.
-    fn has_ordinary_roles(&self) -> bool {
-        true
-    }
-
     /// Returns whether the statement is part of the setup, whose rows are assumed to satisfy the
     /// unmodeled types and constraints.
     fn is_loading(&self) -> bool {

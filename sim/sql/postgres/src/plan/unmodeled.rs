@@ -188,6 +188,12 @@ pub struct Unmodeled {
 }
 
 impl Unmodeled {
+    /// Returns whether the object stands for `FORCE ROW LEVEL SECURITY`, which is recorded as a policy
+    /// without a name.
+    pub fn forces_row_security(&self) -> bool {
+        self.kind == ObjectKind::Policy && self.name.is_empty()
+    }
+
     /// Creates an entry that is not tied to any operation or column.
     pub fn new(kind: ObjectKind, name: &str, description: &str, reason: &str) -> Unmodeled {
         Unmodeled {

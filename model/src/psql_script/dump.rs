@@ -1,0 +1,137 @@
+//! Adapts the statements of `pg_dump` that assume another server or an existing database.
+
+use super::roles::Roles;
+use super::{Word, after, starts_with};
+use crate::sql_text::unquote;
+
+/// The statement with which a dump makes every name need its schema.
+const EMPTY_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', '', false);";
+
+/// What the statements so far say about the dump that is being translated.
+#[derive(Default)]
+pub(super) struct Dump {
+    /// The database that `--create` has made. The database under test takes its place.
+    database: Option<String>,
+    /// Whether the dump has not created anything yet. That is where `--clean` drops the objects.
+    is_cleaning: bool,
+    /// A clause of the scope for each removed statement that can affect a session.
+    pub(super) omissions: Vec<String>,
+}
+
+impl Dump {
+    /// Returns the SQL that replaces the next statement, which may be empty, or `None` if it is unchanged.
+    pub(super) fn adapt(
+        &mut self,
+        statement: &str,
+        words: &[Word],
+        roles: &Roles,
+    ) -> Option<String> {
+        let is = |prefix: &[&str]| starts_with(words, prefix);
+        // An empty `search_path` would break unqualified names in appended SQL.
+        if statement == EMPTY_SEARCH_PATH {
+            self.is_cleaning = true;
+            return Some(String::new());
+        }
+        // This is the default, and an error before PostgreSQL 17.
+        if statement == "SET transaction_timeout = 0;" {
+            return Some(String::new());
+        }
+        if is(&["set", "session", "authorization"]) || is(&["reset", "session", "authorization"]) {
+            return Some(switch_role(words.get(3), roles));
+        }
+        let is_public = |word: &Word| word.text == "public";
+        let drops = is(&["drop"]) || (is(&["alter"]) && after(words, &["drop"]).is_some());
+        self.is_cleaning &= drops || is(&["set"]) || is(&["create", "or", "replace", "view"]);
+        if self.is_cleaning && is(&["drop", "schema"]) && words.iter().any(is_public) {
+            Some(String::new())
+        } else if self.is_cleaning && drops && !is(&["drop", "database"]) {
+            if_exists(statement, words)
+        } else if is(&["create", "schema"]) && words.get(2).is_some_and(is_public) {
+            Some("CREATE SCHEMA IF NOT EXISTS public;".to_owned())
+        } else {
+            self.adapt_database(statement, words)
+        }
+    }
+
+    /// Handles the statements with which `--create` defines the database.
+    fn adapt_database(&mut self, statement: &str, words: &[Word]) -> Option<String> {
+        let is = |prefix: &[&str]| starts_with(words, prefix);
+        if is(&["create", "database"]) {
+            self.database = Some(words.get(2)?.text.clone());
+            let options = ["icu_locale", "lc_collate", "locale"];
+            let value = |option: &&str| after(words, &[option, "="])?.first();
+            let locale = unquote(&options.iter().find_map(value)?.text, '\'');
+            if !["C", "POSIX", "C.UTF-8", "C.utf8"].contains(&locale.as_str()) {
+                let clause = format!("the server's default locale instead of {locale}");
+                self.omissions.push(clause);
+            }
+            return None;
+        }
+        if !is(&["alter", "database"]) && !is(&["alter", "role"]) {
+            return None;
+        }
+        let (name, action) = after(words, &["database"])?.split_first()?;
+        if self.database.as_ref() != Some(&name.text) {
+            return None;
+        }
+        if is(&["alter", "role"]) && words[2].text != "postgres" {
+            // They apply only at a login as that role, and every session logs in as `postgres`.
+            let clause = format!("without the settings of the role {}", words[2].text);
+            self.omissions.push(clause);
+        } else if starts_with(action, &["set"]) {
+            return Some(set_for_database(statement, name, action));
+        } else if after(action, &["connection", "limit"]).is_some() {
+            let clause = "without the database's limit on connections";
+            self.omissions.push(clause.to_owned());
+        }
+        Some(String::new())
+    }
+}
+
+/// Returns the replacement of `SET SESSION AUTHORIZATION role`, which only a superuser may send.
+fn switch_role(role: Option<&Word>, roles: &Roles) -> String {
+    let role = role.filter(|role| role.is_quoted || !["default", ";"].contains(&&*role.text));
+    let name = role.map(|role| unquote(&role.text, '\''));
+    match name.filter(|name| roles.is_ours(name)) {
+        Some(name) => format!("SET ROLE \"{}\";", name.replace('"', "\"\"")),
+        None => "RESET ROLE;".to_owned(),
+    }
+}
+
+/// Returns a statement of `--clean` as `--if-exists` would have written it, or `None` if it already has that
+/// form. Without that option, psql reports an error for each missing object, and continues.
+fn if_exists(statement: &str, words: &[Word]) -> Option<String> {
+    if after(words, &["if", "exists"]).is_some() {
+        return None;
+    }
+    // A dump writes keywords in upper case, and quotes a name that has such a letter.
+    let is_type = |word: &&Word| {
+        statement[word.at..].starts_with(|c: char| c.is_ascii_uppercase())
+            && !["only", "for"].contains(&&*word.text)
+    };
+    let object = words.iter().find(|word| !is_type(word))?;
+    let constraint = after(words, &["drop", "constraint"]).and_then(<[Word]>::first);
+    let mut sql = statement.to_owned();
+    for word in constraint.into_iter().chain([object]) {
+        sql.insert_str(word.at, "IF EXISTS ");
+    }
+    Some(sql)
+}
+
+/// Returns the equivalent of `ALTER DATABASE name SET ...` or `ALTER ROLE ... IN DATABASE name SET ...` for the
+/// current database, whose name differs between servers. `action` are the words from `SET` on.
+fn set_for_database(statement: &str, name: &Word, action: &[Word]) -> String {
+    let literal = |text: &str| format!("'{}'", text.replace('\'', "''"));
+    let set = statement[action[0].at..].trim_end_matches(';');
+    let mut sql = format!(
+        "DO $rowlock$ BEGIN EXECUTE {} || quote_ident(current_database()) || {}; END $rowlock$;",
+        literal(&statement[..name.at]),
+        literal(&format!(" {set}"))
+    );
+    // These settings decide the meaning of SQL that follows the dump in the same session.
+    let setting = action.get(1).map(|word| word.text.to_ascii_lowercase());
+    if matches!(setting.as_deref(), Some("search_path" | "timezone")) {
+        sql += &format!(" {set};");
+    }
+    sql
+}
