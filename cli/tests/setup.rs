@@ -128,6 +128,14 @@ fn an_undo_script_never_runs_as_a_migration() {
 }
 
 #[test]
+fn a_migration_may_end_in_the_transaction_that_its_tool_commits() {
+    let index = "COMMIT; CREATE INDEX CONCURRENTLY ON counter (n); BEGIN;";
+    let start = "UPDATE counter SET n = 5";
+    let text = check_directory(&[("db/2_b.sql", index), ("db/3_c.sql", start)], 1);
+    assert_contains(&text, "n = 6");
+}
+
+#[test]
 fn a_report_names_the_files_that_were_skipped() {
     let skipped = ["db/1_a.down.sql", "db/old/2_b.sql", "db/triggers.sql"];
     let text = check_directory(&skipped.map(|name| (name, "")), 1);
@@ -161,7 +169,8 @@ fn the_output_of_sqlite3_loads() {
 #[test]
 fn the_scope_names_the_role_that_bypasses_the_policies() {
     let dump = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);
-        ALTER TABLE counter ENABLE ROW LEVEL SECURITY; GRANT ALL ON counter TO web;
+        ALTER TABLE counter ENABLE ROW LEVEL SECURITY; CREATE SEQUENCE s;
+        GRANT ALL ON counter, s TO web; DROP POLICY IF EXISTS readable ON counter;
         CREATE POLICY readable ON counter FOR SELECT TO web USING (n >= 0);";
     let as_owner = scenario("postgres", "setup_file = 'dump.sql'").replace(":read.n", "n");
     let as_web = as_owner.replace("count = 2", "count = 2\nconnect = 'SET ROLE web'");

@@ -21,6 +21,10 @@ const REPLICATION: [&str; 4] = [
     "CHANGE REPLICATION SOURCE TO ",
 ];
 
+/// The statement of `mysqldump --no-autocommit`. The dump never reverts it, so the rows that a setup adds
+/// afterwards would be rolled back.
+const NO_AUTOCOMMIT: &str = "set autocommit=0";
+
 /// The beginnings of the statements with which a dump creates and selects its database.
 const DATABASE: [&str; 3] = ["CREATE DATABASE ", "/*!40000 DROP DATABASE ", "USE "];
 
@@ -162,8 +166,9 @@ impl Translation {
         };
         for range in std::mem::take(&mut self.statements) {
             let starts = |prefix: &&str| script[range.clone()].starts_with(*prefix);
-            let is_removed =
-                REPLICATION.iter().any(starts) || (has_one_database && DATABASE.iter().any(starts));
+            let is_removed = REPLICATION.iter().any(starts)
+                || starts(&NO_AUTOCOMMIT)
+                || (has_one_database && DATABASE.iter().any(starts));
             if is_removed {
                 let semicolon = usize::from(script[range.end..].starts_with(';'));
                 self.blank(range.start..range.end + semicolon);

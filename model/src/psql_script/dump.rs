@@ -42,7 +42,10 @@ impl Dump {
         let is_public = |word: &Word| word.text == "public";
         let drops = is(&["drop"]) || (is(&["alter"]) && after(words, &["drop"]).is_some());
         self.is_cleaning &= drops || is(&["set"]) || is(&["create", "or", "replace", "view"]);
-        if self.is_cleaning && is(&["drop", "schema"]) && words.iter().any(is_public) {
+        // These objects may stay, because they are created only if they do not exist.
+        let drops_reusable =
+            is(&["drop", "extension"]) || (is(&["drop", "schema"]) && words.iter().any(is_public));
+        if self.is_cleaning && drops_reusable {
             Some(String::new())
         } else if self.is_cleaning && drops && !is(&["drop", "database"]) {
             if_exists(statement, words)

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rowlock_model::sql_text::{Statement, TransactionControl};
 use rowlock_model::{Dialect, mysql_script, psql_script, setup_script, sql_text};
 
 use crate::files::{self, Project};
@@ -253,9 +254,25 @@ fn terminator(file: &str, dialect: Dialect) -> String {
         Dialect::MySql | Dialect::MariaDb => mysql_script::translate(&extended).sql,
         Dialect::Sqlite => extended,
     };
-    let last = sql_text::statements(&extended, dialect).pop();
-    if last.is_none_or(|range| &extended[range] != "x") {
+    let ranges = sql_text::statements(&extended, dialect).into_iter();
+    let statements = Vec::from_iter(ranges.map(|range| &extended[range]));
+    if statements.last() != Some(&"x") {
         terminator.push_str(";\n");
     }
+    // A migration tool commits at the end of a file, so a file may end with `BEGIN`. Without a commit, the
+    // rest of the setup would be rolled back when its session ends.
+    if leaves_transaction_open(&statements, dialect) {
+        terminator.push_str("COMMIT;\n");
+    }
     terminator
+}
+
+fn leaves_transaction_open(statements: &[&str], dialect: Dialect) -> bool {
+    /// A longer statement does not control a transaction, and may have many rows that are costly to read.
+    const CONTROL_BYTES_MAX: usize = 1_000;
+    let short = statements.iter().filter(|it| it.len() <= CONTROL_BYTES_MAX);
+    let mut parsed = short.filter_map(|sql| Statement::parse(sql, dialect));
+    let begins = |it: &Statement<'_>| it.transaction_control() == Some(TransactionControl::Begin);
+    let last = parsed.rfind(|it| begins(it) || it.ends_transaction());
+    last.is_some_and(|it| begins(&it))
 }

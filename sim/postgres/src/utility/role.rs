@@ -320,6 +320,15 @@ impl Postgres {
                 edits.push(Edit::Unmodeled(Arc::new(object), true));
                 continue;
             }
+            if let Some(Relation::Sequence(sequence)) =
+                schema.relation(table.schema.as_deref(), &table.name)
+            {
+                let description = format!("sequence {}", sequence.name);
+                let reason = "privileges on sequences";
+                let object = Unmodeled::new(ObjectKind::Privileges, "", &description, reason);
+                edits.push(Edit::Unmodeled(Arc::new(object), true));
+                continue;
+            }
             let table = self.resolve_table(session, table)?;
             for role in roles {
                 let is_known = &**role == PUBLIC_ROLE || schema.has_role(role);

@@ -90,11 +90,37 @@ impl Binder<'_> {
         if error.class != ErrorClass::Unsupported {
             return Err(error);
         }
-        let Some(ddl) = self.record(&outline, error.feature()) else {
+        let recorded = if self.drops_nothing(&outline) {
+            Some(no_change())
+        } else {
+            self.record(&outline, error.feature())
+        };
+        let Some(ddl) = recorded else {
             return Err(error);
         };
         self.references = super::References::default();
         Ok(bound_ddl(ddl, outline.tag))
+    }
+
+    /// Returns whether a setup drops an object `IF EXISTS`, as a dump with `--clean` does, and no such object
+    /// exists. The kinds in question are never modeled, so each of their objects has been recorded.
+    fn drops_nothing(&self, outline: &Outline) -> bool {
+        use ObjectKind::{Cast, EventTrigger, Operator, Other, Policy, Publication, Rule};
+        let is_absent = match (outline.kind, &outline.table) {
+            (Policy | Rule, Some(table)) => self.find_relation(table).is_none_or(|table| {
+                let mut objects = table.unmodeled.iter();
+                !objects.any(|object| object.name == outline.name.name)
+            }),
+            (Cast | EventTrigger | Operator | Other | Publication, _) => {
+                let mut objects = self.catalog.unmodeled().iter();
+                !objects.any(|object| object.kind == outline.kind)
+            }
+            _ => false,
+        };
+        outline.verb == Verb::Drop
+            && outline.is_conditional
+            && self.catalog.is_loading()
+            && is_absent
     }
 
     /// Returns the table or view with this name.
