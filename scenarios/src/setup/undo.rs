@@ -372,12 +372,11 @@ impl Version {
     /// functions and views that it uses.
     fn names(&self, statement: &Statement<'_>) -> BTreeSet<String> {
         let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+        let has_only_data = statement.verb().is_write();
         let mut names = BTreeSet::new();
         for at in 0..statement.tokens().len() {
             names.extend(name(statement, at));
-            if !statement.verb().is_write()
-                && let Some(text) = statement.string(at)
-            {
+            if !has_only_data && let Some(text) = statement.string(at) {
                 names.extend(text.split(|c| !is_in_name(c)).map(fold));
             }
         }
