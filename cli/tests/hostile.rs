@@ -346,11 +346,46 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
             top(&numbered(2_000, |n| format!("x{n} = 1\n"))),
             "does not accept the key",
         ),
+        (
+            top(&format!("ignore = [{}]", "'t.n', ".repeat(10_001))),
+            "at most 10000 entries",
+        ),
         (top("setup_file = '/dev/zero'"), "under /proc, /sys or /dev"),
         (idle, "repeats without running any step"),
     ] {
         let run = Inputs::with("a.toml", &text).run("check a.toml");
         run.expect(2, &[message, "--> a.toml:"]);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_dump_with_too_many_rows_is_refused() {
+    let rows = numbered(600_000, |n| format!("{n}\tx\n"));
+    let dump = format!("CREATE TABLE t (n int, s text);\nCOPY t FROM stdin;\n{rows}\\.\n");
+    let inputs = Inputs::with("dump.sql", &dump);
+    inputs.add(
+        "a.toml",
+        &scenario_with("setup_file = 'dump.sql'", "", "", "SELECT 1"),
+    );
+    for arguments in ["check a.toml", "run --setup dump.sql -- true"] {
+        inputs
+            .run(arguments)
+            .expect(2, &["more than 2 million", "dump only the schema"]);
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn loading_stops_at_the_memory_limit() {
+    let list = format!("x = [{}]", "[1],".repeat(300_000));
+    let inputs = Inputs::with("a.toml", &scenario_with(&list, "", "", "SELECT 1"));
+    for command in ["check", "replay --on sim"] {
+        let run = inputs.run(&format!("{command} a.toml --max-memory 32M"));
+        run.expect(
+            3,
+            &["memory limit of 33554432 bytes, in loading the input files"],
+        );
     }
 }
 

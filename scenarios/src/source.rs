@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rowlock_model::call_stack::{Mention, StackFrame};
 use rowlock_model::redact;
 
-use crate::files::Project;
+use crate::files::{FileKind, Project};
 
 /// The path and contents of an input file, kept for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub struct Source {
     pub text: Arc<str>,
     /// If the text lists the values of options instead: the name and the place of each.
     pub(crate) options: Vec<(&'static str, Range<usize>)>,
+    /// If the file is the first migration of a directory: a sentence that names the files which are not run.
+    pub(crate) skipped_files: Option<Arc<str>>,
 }
 
 /// A line and column in a file. Both start at 1, and columns count characters.
@@ -46,6 +48,7 @@ impl Source {
             path: path.into(),
             text: text.into(),
             options: Vec::new(),
+            skipped_files: None,
         }
     }
 
@@ -257,7 +260,7 @@ pub fn file_frame(path: &Path, line: u32, function: Option<String>) -> Option<St
         .ok()
         .and_then(|known| path.strip_prefix(known).ok());
     let shown = relative.unwrap_or(&path).display().to_string();
-    match Project::of(Path::new(".")).read(&path) {
+    match Project::of(Path::new(".")).read_bytes(&path, FileKind::Code) {
         Ok(bytes) => source_frame(shown, &String::from_utf8_lossy(&bytes), line, function),
         Err(_) => Some(StackFrame {
             path: shown,

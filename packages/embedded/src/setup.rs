@@ -22,7 +22,7 @@ pub trait SetupFile: Sized {
     /// ```
     ///
     /// # Panics
-    /// Panics if a file cannot be read, or if a directory does not contain SQL migrations.
+    /// Panics if a file cannot be read or is too large, or if a directory does not contain SQL migrations.
     #[must_use]
     #[track_caller]
     fn setup_file(self, path: impl AsRef<Path>) -> Self;
@@ -30,13 +30,17 @@ pub trait SetupFile: Sized {
 
 impl SetupFile for Explorer {
     fn setup_file(self, path: impl AsRef<Path>) -> Explorer {
-        let files = match setup::read(path.as_ref()) {
+        let dialect = self.database().dialect();
+        let files = match setup::read(path.as_ref(), dialect) {
             Ok(files) => files,
             Err(error) => panic!("cannot load the setup: {error}"),
         };
-        match Setup::from_files(&files, self.database().dialect()) {
-            Some(setup) => self.setup(&*setup.text),
-            None => self,
+        let Some(setup) = Setup::from_files(&files, dialect) else {
+            return self;
+        };
+        if let Err(error) = setup.check_size(dialect) {
+            panic!("cannot load the setup: {error}");
         }
+        self.setup(&*setup.text)
     }
 }

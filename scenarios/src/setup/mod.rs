@@ -3,14 +3,17 @@
 //! The supported layouts are described in `docs/schemas.md`.
 
 mod migrations;
+mod size;
+mod undo;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rowlock_model::sql_text::{Statement, TransactionControl};
 use rowlock_model::{Dialect, mysql_script, psql_script, setup_script, sql_text};
 
-use crate::files::{self, Project};
+use crate::files::{self, FileKind, Project};
 use crate::source::{Source, Text};
 
 /// The script that creates the initial state of a case, with the origin of each of its parts.
@@ -91,7 +94,7 @@ impl LoadError {
 /// The crate `rowlock` and the Python package, which cannot call this function, have the same rule.
 pub fn is_path(value: &str) -> bool {
     let starts_as_path = value.starts_with(['.', '/']) && !value.starts_with("/*");
-    let is_name = !value.contains(char::is_whitespace) || value.ends_with(".sql");
+    let is_name = !value.contains(char::is_whitespace) || files::has_extension(value, &["sql"]);
     let is_one_line = !value.is_empty() && !value.contains('\n');
     is_one_line && (starts_as_path || is_name && !value.contains(';'))
 }
@@ -100,37 +103,56 @@ pub fn is_path(value: &str) -> bool {
 /// which they are applied. A migration's section that reverts it is omitted.
 ///
 /// # Errors
-/// Fails if a file cannot be read or is not UTF-8, or if a directory has no migrations, has one
-/// that is not written in SQL, or does not determine their order.
-pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
+/// Fails if a file cannot be read or is not text, or if a directory has no migrations, has one
+/// that is not written in SQL, or does not determine their order. Also fails if a migration seems to revert itself.
+pub fn read(path: &Path, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
     if path.is_dir() {
-        read_in(&Project::of(path), path)
-    } else {
-        Ok(vec![script(path, files::read_named(path))?])
+        return read_in(&Project::of(path), path, dialect);
     }
+    single(
+        script(path, files::read_named(path, FileKind::Sql))?,
+        dialect,
+    )
 }
 
 /// Like [`read`], for a path that an input of `project` names.
-pub(crate) fn read_in(project: &Project, path: &Path) -> Result<Vec<Source>, LoadError> {
-    let files = if path.is_dir() {
-        migrations::in_order(project, path)?
-    } else {
-        vec![path.to_owned()]
+pub(crate) fn read_in(
+    project: &Project,
+    path: &Path,
+    dialect: Dialect,
+) -> Result<Vec<Source>, LoadError> {
+    let read = |file: &Path| script(file, project.read(file, FileKind::Sql));
+    if !path.is_dir() {
+        return single(read(path)?, dialect);
+    }
+    let found = migrations::in_order(project, path)?;
+    let files = found.files.iter().map(|file| read(file));
+    let mut files = files.collect::<Result<Vec<Source>, LoadError>>()?;
+    let is_same_version = |a: &Source, b: &Source| {
+        migrations::is_same_version(Path::new(&*a.path), Path::new(&*b.path))
     };
-    files
-        .iter()
-        .map(|file| script(file, project.read(file)))
-        .collect()
+    for files in files.chunk_by(is_same_version) {
+        undo::check(files, dialect)?;
+    }
+    if let Some(first) = files.first_mut() {
+        first.skipped_files = found.skipped.map(Into::into);
+    }
+    Ok(files)
 }
 
-fn script(file: &Path, bytes: std::io::Result<Vec<u8>>) -> Result<Source, LoadError> {
-    let bytes = bytes.map_err(|error| LoadError::new(file, error))?;
-    if bytes.starts_with(b"PGDMP") {
-        let message = "this is an archive of pg_dump; convert it to SQL with `pg_restore -f`";
-        return Err(LoadError::new(file, message));
+/// Accepts a file that the user has named. Unless it has a version, as a migration does, it may drop any
+/// of its objects, for example a trigger that the simulator lacks.
+fn single(file: Source, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
+    let files = vec![file];
+    if migrations::version_of(Path::new(&*files[0].path)).is_some() {
+        undo::check(&files, dialect)?;
     }
-    let text = String::from_utf8(bytes).map_err(|error| LoadError::new(file, error))?;
-    let text = migrations::up_section(text.trim_start_matches('\u{feff}'));
+    Ok(files)
+}
+
+fn script(file: &Path, text: std::io::Result<String>) -> Result<Source, LoadError> {
+    let text = text.map_err(|error| LoadError::new(file, error))?;
+    let text = migrations::up_section(&text);
     Ok(Source::new(file.display().to_string(), text))
 }
 
@@ -182,6 +204,23 @@ impl Setup {
         self.parts.iter().map(|part| &part.source)
     }
 
+    /// Returns a sentence for each directory of migrations, which names the files in it that are not run.
+    pub fn skipped_files(&self) -> impl Iterator<Item = &str> {
+        self.sources()
+            .filter_map(|source| source.skipped_files.as_deref())
+    }
+
+    /// Returns the clauses of the scope for the parts of a dump that describe its original database, and that
+    /// do not apply to the database under test.
+    pub fn omissions(&self, dialect: Dialect) -> Vec<String> {
+        // Only a dump that connects to its database describes it, and a translation can be costly.
+        let connects = |line: &str| line.starts_with("\\connect ");
+        if dialect != Dialect::Postgres || !self.text.lines().any(connects) {
+            return Vec::new();
+        }
+        psql_script::translate_concurrent(&self.text).omissions
+    }
+
     /// Maps a byte offset in the script to a file and a range in it. Without an offset, returns the
     /// last part.
     pub fn locate(&self, at: Option<usize>) -> (&Source, Range<usize>) {
@@ -214,9 +253,25 @@ fn terminator(file: &str, dialect: Dialect) -> String {
         Dialect::MySql | Dialect::MariaDb => mysql_script::translate(&extended).sql,
         Dialect::Sqlite => extended,
     };
-    let last = sql_text::statements(&extended, dialect).pop();
-    if last.is_none_or(|range| &extended[range] != "x") {
+    let ranges = sql_text::statements(&extended, dialect).into_iter();
+    let statements = Vec::from_iter(ranges.map(|range| &extended[range]));
+    if statements.last() != Some(&"x") {
         terminator.push_str(";\n");
     }
+    // A migration tool commits at the end of a file, so a file may end with `BEGIN`. Without a commit, the
+    // rest of the setup would be rolled back when its session ends.
+    if leaves_transaction_open(&statements, dialect) {
+        terminator.push_str("COMMIT;\n");
+    }
     terminator
+}
+
+fn leaves_transaction_open(statements: &[&str], dialect: Dialect) -> bool {
+    /// A longer statement does not control a transaction, and may have many rows that are costly to read.
+    const CONTROL_BYTES_MAX: usize = 1_000;
+    let short = statements.iter().filter(|it| it.len() <= CONTROL_BYTES_MAX);
+    let mut parsed = short.filter_map(|sql| Statement::parse(sql, dialect));
+    let begins = |it: &Statement<'_>| it.transaction_control() == Some(TransactionControl::Begin);
+    let last = parsed.rfind(|it| begins(it) || it.ends_transaction());
+    last.is_some_and(|it| begins(&it))
 }

@@ -2,7 +2,7 @@
 
 mod render;
 
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
@@ -10,12 +10,10 @@ use rowlock_pipeline::input::{default_versions, read_setup_files};
 use rowlock_pipeline::locks::{self, LockOptions};
 use rowlock_pipeline::run::{Failure, Source};
 use rowlock_pipeline::{DatabaseName, Dialect, Isolation, ServerVersion};
+use rowlock_scenarios::files::FileKind;
 
 use crate::exit::Exit;
 use crate::output::Output;
-
-/// The number of bytes that standard input may have.
-const INPUT_MAX: u64 = 64 << 20;
 
 /// Show which locks a statement takes, and what they block
 ///
@@ -65,10 +63,10 @@ enum Format {
 /// Prints the locks.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let limits = crate::config::parse_resources(&args.resources)?;
-    // Ctrl-C must still end a wait for standard input.
-    let sql = read_statements(&args.sql)?;
-    crate::interrupt::install_handler();
     let version = parse_target(&args.on)?;
+    // Ctrl-C must still end a wait for standard input.
+    let sql = read_statements(&args.sql, version.dialect())?;
+    crate::interrupt::install_handler();
     let options = LockOptions {
         version,
         setup: args.setup.clone(),
@@ -91,13 +89,11 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Returns the SQL that the argument is or names.
-fn read_statements(argument: &str) -> Result<Source, Failure> {
+fn read_statements(argument: &str, dialect: Dialect) -> Result<Source, Failure> {
     if argument == "-" {
-        let invalid = |cause: &str| Failure::Usage(format!("standard input: {cause}"));
-        return match io::read_to_string(io::stdin().take(INPUT_MAX + 1)) {
-            Ok(text) if text.len() as u64 > INPUT_MAX => Err(invalid("larger than 64 MiB")),
+        return match FileKind::Sql.read_text(io::stdin()) {
             Ok(text) => Ok(Source::new("standard input", text)),
-            Err(error) => Err(invalid(&error.to_string())),
+            Err(error) => Err(Failure::Usage(format!("standard input: {error}"))),
         };
     }
     let path = Path::new(argument);
@@ -106,7 +102,7 @@ fn read_statements(argument: &str) -> Result<Source, Failure> {
     if !is_path && !path.exists() {
         return Ok(Source::new("statement", argument));
     }
-    match <[Source; 1]>::try_from(read_setup_files(path)?) {
+    match <[Source; 1]>::try_from(read_setup_files(path, dialect)?) {
         Ok([file]) => Ok(file),
         Err(_) => Err(Failure::Usage(format!(
             "{argument} has several migrations; name one, and pass the earlier ones to --setup"
