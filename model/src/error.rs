@@ -19,7 +19,7 @@ pub enum ErrorClass {
     /// SQLite 517).
     Serialization,
     /// The transaction was chosen as a deadlock victim. Retry the whole transaction (40P01, 1213,
-    /// 3058).
+    /// 1467, 3058).
     Deadlock,
     /// A lock was not available in time (`NOWAIT`, lock timeouts, `SQLITE_BUSY`). Whether to retry
     /// is up to the caller.
@@ -95,7 +95,9 @@ impl ErrorClass {
             // ER_CHECKREAD: under snapshot isolation, a row changed after the transaction's read
             // view was created.
             1020 => ErrorClass::Serialization,
-            1213 | 3058 => ErrorClass::Deadlock,
+            // MariaDB reports 1467 for a deadlock in the wait for an `AUTO_INCREMENT` value. A timeout
+            // of that wait has the same number, so only a simulator can tell the two apart.
+            1213 | 1467 | 3058 => ErrorClass::Deadlock,
             1205 | 3572 => ErrorClass::Contention,
             1062 | 1586 => ErrorClass::Unique,
             1048 | 1216 | 1217 | 1364 | 1451 | 1452 | 3819 | 4025 => ErrorClass::Constraint,

@@ -27,8 +27,7 @@ pub enum PointKind {
     /// The commit of a statement that runs outside a transaction block, or of a transaction whose
     /// deferred checks have run.
     Commit,
-    /// Adding the entry of a stored row to a unique index or an exclusion constraint (PostgreSQL
-    /// only).
+    /// Adding the entry of a stored row to a unique index or an exclusion constraint.
     IndexEntry,
     /// Searching for rows that conflict with an entry that was just added to an exclusion
     /// constraint (PostgreSQL only).

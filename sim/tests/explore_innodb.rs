@@ -328,7 +328,11 @@ sql = 'SELECT 1 FROM done HAVING count(*) = 0'
 fn can_abort_reader(flavor: Flavor, first: &str, second: &str) -> bool {
     let lock = |condition| format!("SELECT * FROM t {condition} FOR UPDATE");
     let text = TWO_TABLES.replace("FIRST", &lock(first));
-    let found = explore(flavor, &text.replace("SECOND", &lock(second)));
+    needs_other_victim(explore(flavor, &text.replace("SECOND", &lock(second))))
+}
+
+/// Returns whether a check has found a violation, which must need another victim than the usual one.
+fn needs_other_victim(found: Exploration) -> bool {
     if found.verdict == Verdict::Holds {
         return false;
     }
@@ -361,4 +365,155 @@ fn a_scan_of_a_range_without_a_free_key_gains_no_weight() {
             "WHERE id BETWEEN -9000 AND 2"
         ));
     }
+}
+
+/// `light` runs the statement `FIRST`, which locks the first row of `t`, and then waits for a row of `u`.
+/// `heavy` has inserted some rows and run `SECOND`. It holds that row of `u`, and waits for the row of `t`.
+const LIGHT_AND_HEAVY: &str = "
+setup = '''
+CREATE TABLE t (id INT PRIMARY KEY, n INT);
+CREATE TABLE u (id INT PRIMARY KEY);
+CREATE TABLE done (id INT PRIMARY KEY);
+CREATE TABLE child (id INT PRIMARY KEY, t INT, FOREIGN KEY (t) REFERENCES t (id) ON DELETE CASCADE);
+INSERT INTO t VALUES (1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (7, 0), (8, 0), (9, 0);
+INSERT INTO u VALUES (1);
+'''
+process = [
+    { name = 'light', step = [
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'first', sql = 'FIRST' },
+        { name = 'row', sql = 'SELECT * FROM u WHERE id = 1 FOR UPDATE', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+    { name = 'heavy', step = [
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'write', sql = 'INSERT INTO done VALUES (1), (2), (3), (4)' },
+        { name = 'second', sql = 'SECOND' },
+        { name = 'row', sql = 'SELECT * FROM u WHERE id = 1 FOR UPDATE' },
+        { name = 'change', sql = 'UPDATE t SET n = 1 WHERE id = 1', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+]
+
+[[at_end]]
+name = 'the heavy transaction commits'
+sql = 'SELECT 1 FROM done HAVING count(*) = 0'
+";
+
+/// MySQL 9.7 and MariaDB 11.8 abort `light` in a small table. The expected values say whether they abort
+/// `heavy` if `t` has 8,000 rows, which may have been deleted, or if the first row has 50 children.
+#[test]
+fn a_heavier_transaction_is_a_possible_victim_if_its_rival_can_lock_more_pages() {
+    let read_all = "SELECT * FROM t LOCK IN SHARE MODE";
+    let lock = |rest| format!("SELECT * FROM t {rest} FOR UPDATE");
+    let cases = [
+        (lock("WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8)"), "DO 0", true),
+        (lock("WHERE id IN (1, 2)"), "DO 0", false),
+        ("DELETE FROM t WHERE id = 1".to_owned(), "DO 0", true),
+        (lock("ORDER BY id LIMIT 1"), "DO 0", true),
+        (lock("WHERE id >= 1 ORDER BY id LIMIT 1"), "DO 0", false),
+        (read_all.to_owned(), read_all, false),
+    ];
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        for (first, second, expected) in &cases {
+            let text = LIGHT_AND_HEAVY.replace("FIRST", first);
+            let found = explore(flavor, &text.replace("SECOND", second));
+            assert_eq!(needs_other_victim(found), *expected, "{first}");
+        }
+    }
+}
+
+#[test]
+fn other_victims_are_also_tried_with_a_delayed_purge() {
+    // The two transactions share a record of `t` only until it is purged.
+    let text = "
+setup = '''
+CREATE TABLE t (id INT PRIMARY KEY, n INT);
+CREATE TABLE u (id INT PRIMARY KEY);
+CREATE TABLE done (id INT PRIMARY KEY);
+INSERT INTO t VALUES (1, 0);
+INSERT INTO u VALUES (1);
+'''
+process = [
+    { name = 'light', step = [
+        { name = 'clear', sql = 'DELETE FROM t WHERE id = 1' },
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'scan', sql = 'SELECT * FROM t FOR UPDATE' },
+        { name = 'row', sql = 'SELECT * FROM u WHERE id = 1 FOR UPDATE', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+    { name = 'heavy', step = [
+        { name = 'look', sql = 'SELECT * FROM t' },
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'write', sql = 'INSERT INTO done VALUES (1), (2), (3), (4)' },
+        { name = 'row', sql = 'SELECT * FROM u WHERE id = 1 FOR UPDATE' },
+        { name = 'lock', sql = 'SELECT * FROM t WHERE id = 1 FOR UPDATE', when = 'look.rows == 0', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+]
+at_end = [{ name = 'the heavy transaction commits', sql = 'SELECT 1 FROM done HAVING count(*) = 0' }]
+";
+    let found = violation(explore(Flavor::MYSQL, text));
+    let expected = [PlanChoice::DelayedPurge, PlanChoice::OtherVictim];
+    assert_eq!(found.schedule.plans, expected);
+}
+
+/// The schedule is `auto_inc_lock_closes_a_cycle` in `innodb/sessions.txt`.
+#[test]
+fn error_1467_of_mariadb_counts_as_a_deadlock() {
+    let text = "
+setup = '''
+CREATE TABLE s (id INT PRIMARY KEY, n INT NOT NULL);
+CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT NOT NULL);
+INSERT INTO s VALUES (1, 0), (2, 0);
+'''
+isolation = ['repeatable read']
+process = [
+    { name = 'single', step = [
+        { name = 'begin', sql = 'BEGIN' },
+        { name = 'change', sql = 'UPDATE s SET n = 1 WHERE id = 2' },
+        { name = 'add', sql = 'INSERT INTO t (v) VALUES (7)', on_error = 'continue' },
+        { name = 'commit', sql = 'COMMIT' },
+    ] },
+    { name = 'bulk', step = [{ sql = 'INSERT INTO t (v) SELECT id FROM s', on_error = 'continue' }] },
+]
+
+[[never]]
+name = 'a deadlock'
+event = \"step.error == '1467' and step.class == 'deadlock'\"
+at_most = 0
+";
+    violation(explore(Flavor::MARIADB_11_8, text));
+}
+
+#[test]
+fn two_updates_that_exchange_their_unique_keys_can_deadlock() {
+    let text = "
+setup = '''
+CREATE TABLE seat (id INT PRIMARY KEY, place INT NOT NULL UNIQUE);
+INSERT INTO seat VALUES (1, 1), (2, 2);
+'''
+guarantees = ['no deadlock']
+process = [
+    { name = 'one', step = [{ sql = 'UPDATE seat SET place = 2 WHERE id = 1', on_error = 'continue' }] },
+    { name = 'two', step = [{ sql = 'UPDATE seat SET place = 1 WHERE id = 2', on_error = 'continue' }] },
+]
+";
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        let found = steps(&violation(explore(flavor, text)));
+        let is_paused = |step: &String| step.contains("its entry in seat.place");
+        assert!(found.iter().any(is_paused), "{found:?}");
+    }
+}
+
+#[test]
+fn an_update_whose_assignments_depend_on_the_plan_is_unsupported() {
+    let text = "
+setup = 'CREATE TABLE p (id INT PRIMARY KEY, n INT, k INT); CREATE TABLE q (a INT)'
+process = [
+    { name = 'w', count = 2, step = [{ sql = 'UPDATE p SET n = n + 1, k = n WHERE id IN (SELECT a FROM q)' }] },
+]
+";
+    let found = explore(Flavor::MYSQL, text);
+    assert!(matches!(found.verdict, Verdict::Unsupported(_)), "{found}");
 }

@@ -161,30 +161,9 @@ const MYSQL: &[Case] = &[
         &["!UPDATE team t STRAIGHT_JOIN (SELECT id FROM job LIMIT 2 FOR UPDATE) j ON j.id = t.id SET n = 2"],
     ),
     ("", "", &["UPDATE team t STRAIGHT_JOIN (SELECT id FROM job LIMIT 2 FOR UPDATE) j ON j.id = t.id SET n = 2"]),
-    (
-        "Uncorrelated `EXISTS` (MySQL)",
-        "",
-        &["!DELETE FROM job WHERE id = 1 AND EXISTS (SELECT 1 FROM team WHERE n = 9)"],
-    ),
     ("", "", &["DELETE FROM job WHERE id = 1 AND EXISTS (SELECT 1 FROM team WHERE n = prio)"]),
-    (
-        "Order of assignments (MySQL, MariaDB 11.8)",
-        "",
-        &["!UPDATE job SET prio = 7, token = prio WHERE team IN (SELECT n FROM team WHERE id = 1)"],
-    ),
     ("", "", &["UPDATE job SET token = prio, prio = 7 WHERE team IN (SELECT n FROM team WHERE id = 1)"]),
-    (
-        "Writes of one row",
-        "",
-        &["!UPDATE job SET token = 2 WHERE id = 1", "!UPDATE job SET token = 1 WHERE id = 2"],
-    ),
     ("", "", &["UPDATE job SET token = 9 WHERE id = 1", "UPDATE job SET token = 9 WHERE id = 2"]),
-    (
-        "Deadlock victims",
-        "INSERT INTO team WITH RECURSIVE s (i) AS (SELECT 3 UNION ALL SELECT i + 1 FROM s WHERE i < 101)
-         SELECT i, 0 FROM s",
-        &[ONE_THEN_TWO, TWO_THEN_ONE],
-    ),
     ("", "", &[ONE_THEN_TWO, TWO_THEN_ONE]),
     (
         "Time of detection (MySQL)",

@@ -118,6 +118,9 @@ pub(crate) struct Gates {
 /// Returns whether a statement can be paused at `point` with a *gate*, which makes it wait for a
 /// lock that Rowlock holds.
 pub(crate) fn has_gate(dialect: Dialect, point: &PreemptionPoint) -> bool {
+    if index_gate::supports(point) {
+        return dialect == Dialect::Postgres;
+    }
     dialect != Dialect::Sqlite && (has_schema_gate(point) || has_metadata_gate(dialect, point))
 }
 

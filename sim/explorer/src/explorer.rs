@@ -653,7 +653,7 @@ impl Explorer {
                 records_traces: self.records_traces,
                 locator: self.locator,
                 routine_locator: self.routine_locator.clone(),
-                plan: None,
+                plans: Vec::new(),
                 parallelism,
             })),
             Err(abort) => conclude(abort, scope, output),
@@ -783,9 +783,8 @@ pub(crate) struct ActiveExploration {
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
     pub(crate) routine_locator: Option<crate::recorder::stacks::RoutineLocator>,
-    /// The alternative query plan that is being explored, or `None` if all statements use their
-    /// default plans.
-    pub(crate) plan: Option<PlanChoice>,
+    /// The alternatives that are being explored. There are none if all statements use their default plans.
+    pub(crate) plans: Vec<PlanChoice>,
     pub(crate) parallelism: Option<Parallelism>,
 }
 

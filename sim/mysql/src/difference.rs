@@ -12,12 +12,8 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &LARGE_JOIN,
     &SUBQUERY_FIRST,
     &LOCKING_DERIVED_TABLE,
-    &UNCORRELATED_EXISTS,
     &PREFIX_INDEX,
     &SEMIJOIN_KEEPS_LOCKS,
-    &ORDER_OF_ASSIGNMENTS,
-    &EXCHANGED_KEYS,
-    &DEADLOCK_VICTIM,
     &TIME_OF_DETECTION,
     &AUTO_INC_DEADLOCK,
 ];
@@ -65,16 +61,6 @@ pub(crate) static LOCKING_DERIVED_TABLE: KnownDifference = KnownDifference {
     can_cause_false_alarm: false,
 };
 
-pub(crate) static UNCORRELATED_EXISTS: KnownDifference = KnownDifference {
-    name: "Uncorrelated `EXISTS` (MySQL)",
-    description: "An `UPDATE` or `DELETE` by a unique key locks its row on the server even if the \
-        `EXISTS` in its `WHERE` clause is false. The simulator tests the `EXISTS` first.",
-    condition: "it is such a write",
-    note: "may lock a row on a real server even if the EXISTS condition is false, so a deadlock can \
-        be missed",
-    can_cause_false_alarm: false,
-};
-
 pub(crate) static PREFIX_INDEX: KnownDifference = KnownDifference {
     name: "Prefix indexes (MySQL 8.4)",
     description: "If a value in the condition is longer than the prefix, the server can scan the whole \
@@ -91,37 +77,6 @@ pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {
         not match. The simulator releases them.",
     condition: "it is such an update below REPEATABLE READ, and not one by a unique key",
     note: "may keep locks on rows that do not match on a real server, so a deadlock can be missed",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static ORDER_OF_ASSIGNMENTS: KnownDifference = KnownDifference {
-    name: "Order of assignments (MySQL, MariaDB 11.8)",
-    description: "`UPDATE p SET n = n + 1, k = n WHERE id IN (SELECT a FROM q)` assigns the old `n` \
-        to `k` on the server, which converts the subquery to a join, and the new `n` in the \
-        simulator.",
-    condition: "it is such an update, and reads a column after assigning to it",
-    note: "may read the old value of an assigned column on a real server, which runs the subquery \
-        as a join; put that assignment last",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static EXCHANGED_KEYS: KnownDifference = KnownDifference {
-    name: "Writes of one row",
-    description: "A statement can be preempted before it writes a row, but not between the index \
-        records of that row. Two updates that exchange their unique keys can deadlock on the \
-        server, and both fail with 1062 in the simulator.",
-    condition: "it fails on a unique key that another failing update tries to give up",
-    note: "may deadlock on a real server while two rows exchange a unique key, which is not checked",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static DEADLOCK_VICTIM: KnownDifference = KnownDifference {
-    name: "Deadlock victims",
-    description: "A transaction's weight counts lock structures as if each index were one page. \
-        Another victim is tried only if the lighter transactions have scanned a range, but on larger \
-        tables, lookups of several keys can change the victim too.",
-    condition: "it completes a deadlock on a table of more than 100 rows",
-    note: "can deadlock on a large table, where a real server may roll back another transaction",
     can_cause_false_alarm: false,
 };
 

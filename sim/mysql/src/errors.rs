@@ -55,10 +55,14 @@ pub fn deadlock() -> DbError {
     )
 }
 
-/// Error 1467: a deadlock or a timeout ended the wait for `AUTO_INCREMENT` values.
-pub fn auto_increment_failed() -> DbError {
+/// Error 1467: the wait for `AUTO_INCREMENT` values has ended with `cause`, which is a deadlock or a
+/// timeout. The error keeps the class of its cause.
+pub fn auto_increment_failed(cause: &DbError) -> DbError {
     let message = "Failed to read auto-increment value from storage engine";
-    mysql(1467, "HY000", message)
+    DbError {
+        class: cause.class,
+        ..mysql(1467, "HY000", message)
+    }
 }
 
 /// A deadlock on a user-level lock: error 3058, or 1213 on MariaDB.

@@ -227,10 +227,10 @@ impl Flavor {
 
     /// Returns whether a single-table `UPDATE` or `DELETE` locks a row before it evaluates an
     /// uncorrelated subquery of its `WHERE` clause. `is_exists` means that the predicate is a plain
-    /// `EXISTS`.
-    pub fn defers_subquery_of_write(self, is_exists: bool) -> bool {
+    /// `EXISTS`, and `is_lookup` that the write finds its row by a unique key, without `ORDER BY` or `LIMIT`.
+    pub fn defers_subquery_of_write(self, is_exists: bool, is_lookup: bool) -> bool {
         match self.server {
-            Server::MySql => false,
+            Server::MySql => is_exists && is_lookup,
             Server::MariaDb1011 => !is_exists,
             Server::MariaDb118 => true,
         }

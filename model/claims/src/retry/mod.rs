@@ -144,7 +144,7 @@ impl Default for RetryPolicy {
 
 impl RetryPolicy {
     /// Returns the default policy for a database. It always retries serialization failures and
-    /// deadlocks (40001 and 40P01 on PostgreSQL; 1213, 3058 and 1020 on MySQL and MariaDB; 517 on
+    /// deadlocks (40001 and 40P01 on PostgreSQL; 1213, 1467, 3058 and 1020 on MySQL and MariaDB; 517 on
     /// SQLite). It also retries lock timeouts on the databases that report ordinary write
     /// contention that way.
     ///

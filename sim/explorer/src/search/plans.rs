@@ -155,18 +155,17 @@ impl ActiveExploration {
                         continue;
                     }
                     Verdict::Holds | Verdict::Vacuous(_) => {
-                        let has_delays = exploration.scope.delays.is_some_and(|it| it.count > 0);
-                        add_victim_notes(&mut exploration.notes, notes, has_delays);
+                        add_victim_notes(&mut exploration.notes, notes);
+                        if exploration.scope.delays.is_some_and(|it| it.count > 0) {
+                            let clause = "other deadlock victims only without delays";
+                            exploration.scope.omissions.insert(clause.to_owned());
+                        }
                         continue;
                     }
-                    Verdict::Violated(violation) | Verdict::Review(violation)
-                        if plan.offers_victims() =>
-                    {
-                        violation.schedule.plans = vec![plan];
+                    Verdict::Violated(_) | Verdict::Review(_) if plan.offers_victims() => {
                         exploration.notes = notes;
                     }
                     Verdict::Violated(violation) | Verdict::Review(violation) => {
-                        violation.schedule.plans = vec![plan];
                         // Prefer a counterexample without any purge, which a replay can force.
                         let plan = PlanChoice::DelayedPurge;
                         let found = self.search_with_plan(&plan, limits, progress)?;
@@ -174,7 +173,6 @@ impl ActiveExploration {
                             && forcible.is_for_review() == violation.is_for_review()
                         {
                             **violation = forcible.clone();
-                            violation.schedule.plans = vec![plan];
                         }
                     }
                     Verdict::Incomplete(reason) => {
@@ -191,10 +189,9 @@ impl ActiveExploration {
                     coverage.explored += 1;
                     continue;
                 }
-                Ok(Verdict::Violated(mut violation) | Verdict::Review(mut violation)) => {
+                Ok(Verdict::Violated(violation) | Verdict::Review(violation)) => {
                     coverage.explored += 1;
                     let is_verdict = mode == PlanMode::All || matches!(plan, PlanChoice::Cached(_));
-                    violation.schedule.plans = vec![plan];
                     if is_verdict {
                         exploration.verdict = Verdict::from(*violation);
                         exploration.notes.clear();
@@ -231,41 +228,58 @@ impl ActiveExploration {
 
     /// Switches to the plans of a schedule, or back to the default ones.
     pub(crate) fn switch_plans(&mut self, plans: &[PlanChoice]) {
-        if self.plan.is_some() || !plans.is_empty() {
+        if !self.plans.is_empty() || !plans.is_empty() {
             self.global.use_plans(plans);
-            self.plan = plans.first().cloned();
+            self.plans = plans.to_vec();
         }
     }
 
-    /// Runs the exhaustive search with one alternative plan.
+    /// Runs the exhaustive search with one alternative plan. If that search passes although it has met a
+    /// deadlock with several possible victims, it is repeated with each of them.
     fn search_with_plan(
         &mut self,
         plan: &PlanChoice,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        self.switch_plans(std::slice::from_ref(plan));
+        let found = self.search_with(std::slice::from_ref(plan), limits, progress)?;
+        let has_passed = matches!(found.verdict, Verdict::Holds | Verdict::Vacuous(_));
+        let mut further = self.global.db.alternative_plans().into_iter();
+        match further.find(PlanChoice::offers_victims) {
+            Some(victims) if has_passed => {
+                self.search_with(&[plan.clone(), victims], limits, progress)
+            }
+            _ => Ok(found),
+        }
+    }
+
+    /// Runs the exhaustive search with `plans`, and names them in the schedule of its violation.
+    fn search_with(
+        &mut self,
+        plans: &[PlanChoice],
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        self.switch_plans(plans);
         let root = self.global.mark();
         let found = self.in_passes(&mut |run| run.search(limits, progress, false));
         // An error may have ended the search in the middle of a path.
         self.global.undo_to(root);
-        Ok(found?.exploration)
+        let mut found = found?.exploration;
+        if let Verdict::Violated(violation) | Verdict::Review(violation) = &mut found.verdict {
+            violation.schedule.plans = plans.to_vec();
+        }
+        Ok(found)
     }
 }
 
 /// Adds to the `notes` of a pass the deadlocks and the assumptions among those that the search with other
-/// victims has `found`. That search has no delays, which is a limit if the first one `has_delays`.
-fn add_victim_notes(notes: &mut Vec<Note>, mut found: Vec<Note>, has_delays: bool) {
+/// victims has `found`.
+fn add_victim_notes(notes: &mut Vec<Note>, mut found: Vec<Note>) {
     found.retain(|note| {
         matches!(note.kind, NoteKind::Deadlock | NoteKind::Assumption) && !notes.contains(note)
     });
     notes.extend(found);
-    if has_delays {
-        notes.push(Note::assumption(
-            "the victims of a deadlock that need a busier table were searched only without \
-             delays, that is, without pauses of the programs or replies that overtake others",
-        ));
-    }
 }
 
 /// Returns the `incomplete` verdict for an exploration that was stopped while it searched with

@@ -23,7 +23,7 @@ use super::program::Invocation;
 use super::row_ref;
 use crate::difference::ORDER_OF_TIES;
 use crate::errors;
-use crate::lock::victims::ScanStart;
+use crate::lock::victims::{RangeScan, ScanProgress};
 use crate::lock::{LockError, LockWaitPolicy, Mode, TableMode};
 use crate::optimizer::alternatives::{self, Execution};
 use crate::optimizer::range::{self, ColumnPredicate, KeyRange};
@@ -95,6 +95,37 @@ pub struct Handler<'a> {
     pub invocation: Option<Invocation>,
 }
 
+impl Store {
+    /// Records how far a scan has come with a request for its next row, if it is a [`RangeScan`].
+    fn advance_range_scan(
+        &mut self,
+        session: SessionId,
+        plan: &ScanPlan,
+        found: &Result<Option<ScannedRow>, ScanStop>,
+    ) {
+        let index = plan.index_layout();
+        let scans = &self.trx(session).range_scans;
+        let recorded = plan.lock.and_then(|mode| scans.find(index.id, mode));
+        let Some((at, scan)) = recorded.filter(|(_, scan)| scan.ranges == plan.ranges) else {
+            return;
+        };
+        let is_bound = |row: &ScannedRow| {
+            let is_key = |parts: &[KeyField]| parts.len() == index.declared_columns;
+            let start = scan.start().filter(|_| plan.index == 0);
+            start.is_some_and(|(parts, _)| is_key(parts) && row.key.starts_with(parts))
+        };
+        let progress = match (scan.progress, found) {
+            (ScanProgress::Finished, _) | (ScanProgress::Starting, Err(_)) => return,
+            (_, Ok(None)) => ScanProgress::Finished,
+            (ScanProgress::Starting, Ok(Some(row))) if is_bound(row) => ScanProgress::AtBound,
+            _ => ScanProgress::Advanced,
+        };
+        if progress != scan.progress {
+            self.trx_mut(session).range_scans.set_progress(at, progress);
+        }
+    }
+}
+
 impl Handler<'_> {
     fn level(&self) -> Isolation {
         self.store.trx(self.session).level
@@ -149,6 +180,10 @@ impl Handler<'_> {
             WriteError::Lock(lock_error) => self.lock_error_to_stop(lock_error),
             WriteError::RecordChanged => errors::record_changed(&layout.table.name).into(),
             WriteError::Limit(error) => Stop::Error(error),
+            WriteError::Paused(point) => {
+                self.waiting = Some(WaitReason::Pause(point));
+                Stop::Wait
+            }
             WriteError::Duplicate(at, _) => self.duplicate_error(layout, at, row).into(),
             WriteError::ForeignKey(error) => {
                 errors::foreign_key(error.is_child, &error.constraint).into()
@@ -329,8 +364,8 @@ impl Handler<'_> {
             }
             None => {}
         }
-        if plan.lock.is_some() && !scan.table.temporary {
-            self.record_range_scan(&plan);
+        if let Some(mode) = plan.lock.filter(|_| !scan.table.temporary) {
+            self.record_range_scan(&plan, mode, !scan.access.merge_indexes.is_empty());
         }
         let mut scanning = ScanState::new(plan);
         if !scan.access.merge_indexes.is_empty() {
@@ -345,26 +380,28 @@ impl Handler<'_> {
     }
 
     /// Records the start of a locking scan, if a busier table could have more records in its ranges.
-    fn record_range_scan(&mut self, plan: &ScanPlan) {
+    fn record_range_scan(&mut self, plan: &ScanPlan, mode: Mode, is_merge: bool) {
         let has_room = |range: &KeyRange| {
             !is_unique_equality(&plan.layout, plan.index, range) && !self.is_full(plan, range)
         };
         if !plan.ranges.iter().any(has_room) {
             return;
         }
-        let first = &plan.ranges[0];
-        let is_reverse = plan.is_reverse(first);
-        let bound = if is_reverse {
-            first.high()
-        } else {
-            first.low()
-        };
-        let start = ScanStart {
+        let scans = &mut self.store.trx_mut(self.session).range_scans;
+        if is_merge {
+            scans.add_other();
+            return;
+        }
+        scans.begin(RangeScan {
             index: plan.index_layout().id,
-            is_reverse,
-            bound: bound.map(|(parts, is_inclusive)| (parts.to_vec(), is_inclusive)),
-        };
-        self.store.trx_mut(self.session).range_scans.begin(start);
+            mode,
+            ranges: plan.ranges.clone(),
+            is_reverse: plan.is_reverse(&plan.ranges[0]),
+            is_plain: (plan.index == 0 || !plan.lookup)
+                && plan.wait_policy != LockWaitPolicy::Skip
+                && !plan.semi_consistent,
+            progress: ScanProgress::Starting,
+        });
     }
 
     /// Returns whether a range of a unique integer key has a record for each of its values, as
@@ -417,9 +454,8 @@ impl Handler<'_> {
             None if confirm => self.store.scan_confirm(self.session, plan, cursor),
             None => self.store.scan_next(self.session, plan, cursor),
         };
-        if found.is_ok() && self.store.trx(self.session).range_scans.is_starting() {
-            self.store.trx_mut(self.session).range_scans.advance();
-        }
+        self.store
+            .advance_range_scan(self.session, &scan.plan, &found);
         if self.store.world.trace.traces_rows()
             && let Ok(Some(found)) = &found
         {
@@ -560,7 +596,7 @@ impl Storage for Handler<'_> {
         match choice {
             JournalEntry::Choice(choice) => {
                 if execution.locks {
-                    self.record_plan_differences(plan, &choice);
+                    self.record_plan_differences(plan, &choice)?;
                 }
                 Ok(choice)
             }
@@ -787,9 +823,11 @@ impl Storage for Handler<'_> {
             || !first.any(|key| key.descending && key.column() == Some(column))
     }
 
-    fn defers_subquery_of_write(&self, predicate: &Expr) -> bool {
+    fn defers_subquery_of_write(&self, predicate: &Expr, is_lookup: bool) -> bool {
         let is_exists = matches!(predicate, Expr::Exists(_));
-        self.store.flavor.defers_subquery_of_write(is_exists)
+        self.store
+            .flavor
+            .defers_subquery_of_write(is_exists, is_lookup)
     }
 
     fn tie_order(&self) -> TieOrder {

@@ -112,9 +112,11 @@ impl Handler<'_> {
             Err(LockError::Deadlock) => {
                 // The error code does not say that the transaction has ended.
                 self.store.trx_mut(self.session).is_deadlock_victim = true;
-                return Err(errors::auto_increment_failed().into());
+                return Err(errors::auto_increment_failed(&errors::deadlock()).into());
             }
-            Err(LockError::Busy) => return Err(errors::auto_increment_failed().into()),
+            Err(LockError::Busy) => {
+                return Err(errors::auto_increment_failed(&errors::lock_wait_timeout()).into());
+            }
             Err(LockError::Wait) => {
                 self.journal.waits_to_reserve = true;
                 return Err(self.lock_error_to_stop(LockError::Wait));
@@ -249,9 +251,11 @@ impl Handler<'_> {
                 let result = self
                     .store
                     .insert_row(self.session, layout, row, check, &mut progress);
-                if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
+                if let Err(error) = &result
+                    && error.is_suspension()
+                {
                     self.journal.progress = progress;
-                    return Err(self.lock_error_to_stop(LockError::Wait));
+                    return Err(self.write_error_to_stop(error.clone(), layout, row));
                 }
                 progress = WriteProgress::default();
                 result
@@ -414,7 +418,7 @@ impl Handler<'_> {
             let result = self
                 .store
                 .update_row(self.session, layout, old, row, &mut progress);
-            if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
+            if result.as_ref().is_err_and(WriteError::is_suspension) {
                 progress.duplicate = Some((at, key));
                 self.journal.progress = progress;
             }
@@ -444,7 +448,7 @@ impl Handler<'_> {
         let result = self
             .store
             .delete_row(self.session, layout, old, Some(row), &mut progress);
-        if matches!(result, Err(WriteError::Lock(LockError::Wait))) {
+        if result.as_ref().is_err_and(WriteError::is_suspension) {
             progress.duplicate = Some((at, key));
             self.journal.progress = progress;
         }

@@ -10,7 +10,6 @@ use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
 
 use super::handler::Handler;
 use crate::errors;
-use crate::lock::LockError;
 use crate::storage::journal::JournalEntry;
 use crate::storage::key::Key;
 use crate::storage::layout::TableLayout;
@@ -66,9 +65,9 @@ impl Handler<'_> {
                 let key = layout.key(layout.clustered(), &values);
                 Ok(JournalEntry::Row(Some((key, values, false))))
             }
-            Err(WriteError::Lock(LockError::Wait)) => {
+            Err(error) if error.is_suspension() => {
                 self.journal.progress = progress;
-                Err(self.lock_error_to_stop(LockError::Wait))
+                Err(self.write_error_to_stop(error, layout, &values))
             }
             Err(WriteError::Duplicate(at, _)) if or == Some(ConflictAction::Ignore) => {
                 if !self.store.flavor.is_mariadb() {
@@ -104,9 +103,9 @@ impl Handler<'_> {
             .delete_row(self.session, layout, &old, None, &mut progress);
         match result {
             Ok(()) => Ok(JournalEntry::Flag(true)),
-            Err(WriteError::Lock(LockError::Wait)) => {
+            Err(error) if error.is_suspension() => {
                 self.journal.progress = progress;
-                Err(self.lock_error_to_stop(LockError::Wait))
+                Err(self.write_error_to_stop(error, layout, &old))
             }
             Err(WriteError::ForeignKey(error)) if ignore => {
                 let error = errors::foreign_key(error.is_child, &error.constraint);

@@ -10,15 +10,13 @@ use rowlock_engine::database::transitive_blockers;
 use rowlock_model::schedule::SessionId;
 
 use super::acquire::is_blocked_by;
-use super::victims::{self, Candidacy};
+use super::victims::{self, Candidacy, PageLock};
 use super::{LockError, LockKind, RecordLock, RowWait, must_wait};
-use crate::difference::{AUTO_INC_DEADLOCK, DEADLOCK_VICTIM, TIME_OF_DETECTION};
+use crate::difference::{AUTO_INC_DEADLOCK, TIME_OF_DETECTION};
 use crate::flavor::GrantOrder;
+use crate::storage::layout::IndexId;
 use crate::storage::object::name;
 use crate::storage::store::Store;
-
-/// The number of rows of a typical width that fit on one 16 KB page.
-const ROWS_PER_PAGE: usize = 100;
 
 impl Store {
     /// Returns the queue in which a transaction waits, the position of its request, and whether the
@@ -178,8 +176,8 @@ impl Store {
         cycle[victims::lightest(&weights, self.flavor.tie_break())]
     }
 
-    /// Returns whether a busier table can make a waiting transaction heavier than its `rival`.
-    fn can_outgrow(&self, session: SessionId, rival: SessionId) -> bool {
+    /// Returns how much weight a waiting transaction can gain on its `rival` in busier tables.
+    fn possible_gain(&self, session: SessionId, rival: SessionId) -> usize {
         let is_rival_scan = |lock: &RecordLock| {
             lock.owner == rival && !lock.waiting && lock.kind == LockKind::NextKey
         };
@@ -187,18 +185,49 @@ impl Store {
         let trx = self.trx(session);
         let wait = trx.wait.as_ref().filter(|_| is_blocked);
         let blocked_in = wait.map(|wait| wait.index);
-        let rival = self.trx(rival);
         // The copy of a table gains weight with each row, and thus faster than a scan of that table.
-        rival.copy_weight == 0 && trx.range_scans.can_outgrow(&rival.range_scans, blocked_in)
+        if self.trx(rival).copy_weight > 0 {
+            return 0;
+        }
+        if trx
+            .range_scans
+            .can_outgrow(&self.trx(rival).range_scans, blocked_in)
+        {
+            return usize::MAX;
+        }
+        let indexes = BTreeSet::from_iter(trx.locks.iter().map(|(_, index, _)| *index));
+        let gains = indexes
+            .into_iter()
+            .map(|index| self.gain_in_index(session, rival, index));
+        gains.sum()
+    }
+
+    /// Returns how much weight a transaction can gain on its `rival` if the records that the two have
+    /// locked in an index lie on several pages.
+    fn gain_in_index(&self, session: SessionId, rival: SessionId, index: IndexId) -> usize {
+        let page_lock = |lock: &RecordLock| {
+            let counts = [session, rival].contains(&lock.owner) && !lock.waiting;
+            counts.then_some(PageLock {
+                is_of_rival: lock.owner == rival,
+                mode: lock.mode,
+                kind: lock.kind,
+            })
+        };
+        let queues = self.record_locks(index).queues.values();
+        let records = queues.map(|queue| Vec::from_iter(queue.iter().filter_map(page_lock)));
+        let records = Vec::from_iter(records.filter(|locks| !locks.is_empty()));
+        // A request that had to wait has a lock structure of its own even on a shared page.
+        let structs = self.trx(session).lock_structs.windows(2);
+        let separate = structs.filter(|pair| pair[0] == pair[1] && pair[0].0 == index);
+        victims::gain_from_pages(&records).saturating_sub(separate.count())
     }
 
     /// Leaves a deadlock unbroken if it has several possible victims and the explorer is to choose
     /// among them. Returns whether it does.
     fn offer_victims(&mut self, cycle: &[SessionId]) -> bool {
         let weights = Vec::from_iter(cycle.iter().map(|member| self.weight(*member)));
-        let can_outgrow =
-            |member: usize, rival: usize| self.can_outgrow(cycle[member], cycle[rival]);
-        let candidacies = victims::candidacies(&weights, self.flavor.tie_break(), can_outgrow);
+        let gain = |member: usize, rival: usize| self.possible_gain(cycle[member], cycle[rival]);
+        let candidacies = victims::candidacies(&weights, self.flavor.tie_break(), gain);
         if !candidacies.contains(&Candidacy::InBusierTable) || !self.victim_policy.leaves_choice() {
             return false;
         }
@@ -308,10 +337,6 @@ impl Store {
         let Some(cycle) = cycle.filter(|_| self.globals().detects_deadlocks) else {
             return;
         };
-        let waits_on_large_table = |member: &SessionId| {
-            let wait = self.trx(*member).wait.as_ref();
-            wait.is_some_and(|wait| self.records(wait.index).iter().count() > ROWS_PER_PAGE)
-        };
         let waits_for_several = |member: &SessionId| {
             let locks = self.blocking_locks(*member);
             owners(locks.iter().filter(|lock| !lock.waiting)).len() > 1
@@ -319,7 +344,6 @@ impl Store {
         let request = self.waiting_request(self.choose_victim(&cycle));
         let is_auto_inc = request.is_some_and(|(queue, at, _)| queue[at].kind == LockKind::AutoInc);
         let conditions = [
-            (&DEADLOCK_VICTIM, cycle.iter().any(waits_on_large_table)),
             (
                 &TIME_OF_DETECTION,
                 !self.flavor.is_mariadb() && cycle.iter().any(waits_for_several),

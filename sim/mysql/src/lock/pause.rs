@@ -14,13 +14,14 @@
 //! * before each row that it inserts, once the row has its `AUTO_INCREMENT` value,
 //! * between the shared and the exclusive lock that `REPLACE` takes on a table with delete triggers,
 //! * between locking a row and changing it, if the change affects index records or child rows,
+//! * before the duplicate check of a unique secondary index that has a record with the new key,
 //! * before `GET_LOCK`,
 //! * before the next statement of a trigger, a routine or a multi-statement request,
 //! * before it commits in autocommit mode.
 //!
 //! A paused scan is positioned *after* the last record that it visited, so a record inserted
-//! between there and the pause position comes next. The write of one row (its index records,
-//! duplicate and foreign key checks) is not subdivided.
+//! between there and the pause position comes next. The write of one row has no further
+//! points between its index records and its foreign key checks.
 
 use rowlock_model::Isolation;
 use rowlock_model::preemption::{LockStage, PointKind, PreemptionPoint, RequestedLock};

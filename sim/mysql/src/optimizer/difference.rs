@@ -1,28 +1,31 @@
 //! Finds the [known differences](crate::difference) that apply to the plan of a locking statement.
 
-use rowlock_model::Isolation;
+use rowlock_model::{DbError, Isolation};
 use rowlock_sql_mysql_sqlite::exec::storage::{
     AccessPath, AccessPlan, JoinMethod, Purpose, SourcePlan,
 };
-use rowlock_sql_mysql_sqlite::plan::expr::Expr;
-use rowlock_sql_mysql_sqlite::plan::query::{
-    Body, Conjunct, CteBody, RangeEntry, RangeKind, Source,
-};
+use rowlock_sql_mysql_sqlite::plan::query::{Body, CteBody, RangeEntry, RangeKind, Source};
 
 use super::access_path::prerequisites;
 use super::join_order::{simple_subquery, stored_tables};
 use crate::difference::{
-    LARGE_JOIN, LOCKING_DERIVED_TABLE, ORDER_OF_ASSIGNMENTS, PREFIX_INDEX, SEMIJOIN_KEEPS_LOCKS,
-    SUBQUERY_FIRST, UNCORRELATED_EXISTS,
+    LARGE_JOIN, LOCKING_DERIVED_TABLE, PREFIX_INDEX, SEMIJOIN_KEEPS_LOCKS, SUBQUERY_FIRST,
 };
 use crate::exec::handler::Handler;
 use crate::flavor::Server;
 
 impl Handler<'_> {
     /// Records the known differences that apply to a source which locks rows under the plan `chosen`.
-    pub(crate) fn record_plan_differences(&mut self, plan: &SourcePlan<'_>, chosen: &AccessPlan) {
+    ///
+    /// # Errors
+    /// Fails as unsupported if the server would store other values than the simulator.
+    pub(crate) fn record_plan_differences(
+        &mut self,
+        plan: &SourcePlan<'_>,
+        chosen: &AccessPlan,
+    ) -> Result<(), DbError> {
         if chosen.impossible {
-            return;
+            return Ok(());
         }
         let mut paths = plan.source.range.iter().zip(&chosen.access);
         if self.store.flavor.skips_prefix_indexes()
@@ -32,11 +35,12 @@ impl Handler<'_> {
         }
         match &plan.source.range[..] {
             [entry] if plan.source.filter.iter().any(|c| c.has_subquery) => {
-                self.record_subquery_differences(plan, entry, chosen);
+                self.record_subquery_differences(plan, entry, chosen)?;
             }
             [] | [_] => {}
             _ => self.record_join_differences(plan, chosen),
         }
+        Ok(())
     }
 
     fn record_join_differences(&mut self, plan: &SourcePlan<'_>, chosen: &AccessPlan) {
@@ -68,7 +72,7 @@ impl Handler<'_> {
         plan: &SourcePlan<'_>,
         entry: &RangeEntry,
         chosen: &AccessPlan,
-    ) {
+    ) -> Result<(), DbError> {
         let server = self.store.flavor.server;
         let info = self.info;
         let level = self.store.session(self.session).level;
@@ -84,18 +88,10 @@ impl Handler<'_> {
         }
         // A write becomes a join only without `ORDER BY` and `LIMIT`.
         if plan.purposes[0] == Purpose::Read || !plan.order.is_empty() || plan.limit.is_some() {
-            return;
-        }
-        let is_uncorrelated_exists =
-            |c: &Conjunct| c.uses == 0 && matches!(c.expr, Expr::Exists(_));
-        if server == Server::MySql
-            && entry.has_constant_unique_key()
-            && plan.source.filter.iter().any(is_uncorrelated_exists)
-        {
-            differences.record(&UNCORRELATED_EXISTS);
+            return Ok(());
         }
         if plan.purposes[0] != Purpose::Update || simple_subquery(plan.source).is_none() {
-            return;
+            return Ok(());
         }
         if server == Server::MariaDb118
             && level <= Isolation::ReadCommitted
@@ -104,8 +100,11 @@ impl Handler<'_> {
             differences.record(&SEMIJOIN_KEEPS_LOCKS);
         }
         if server != Server::MariaDb1011 && info.reads_assigned_column {
-            differences.record(&ORDER_OF_ASSIGNMENTS);
+            // The server runs the update as a join, whose assignments can read the old values.
+            let feature = "an UPDATE with IN (SELECT ..) that reads a column after assigning to it";
+            return Err(DbError::unsupported(feature, None));
         }
+        Ok(())
     }
 }
 

@@ -470,7 +470,7 @@ impl MySql {
             return None;
         };
         Some(if reserves {
-            errors::auto_increment_failed()
+            errors::auto_increment_failed(&error)
         } else {
             error
         })

@@ -328,6 +328,10 @@ impl Store {
             (Mode::X, TableMode::IntentionExclusive)
         };
         self.lock_table(session, child.table.id, intention);
+        // A parent can have any number of children, unless the foreign key is unique.
+        if !restricts && !(index.unique && parts.len() == index.declared_columns) {
+            self.trx_mut(session).range_scans.add_other();
+        }
         let gaps = self.trx(session).level > Isolation::ReadCommitted;
         let first = self.records(index.id).iter_from(&Key(parts.into())).next();
         let mut pos = first.map_or(Pos::Supremum, |(key, _)| Pos::Record(key.clone()));

@@ -5,11 +5,10 @@
 //! (see [`super::records::Writer`]). Each step of a write may wait. Completed steps stay in effect,
 //! and the step that waited is retried.
 
-use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 
 use rowlock_engine::trace::TraceEvent;
-use rowlock_engine::world::Digest;
+use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
@@ -19,7 +18,6 @@ use super::layout::{IndexLayout, TableLayout};
 use super::online_build::WriteStage;
 use super::records::{Record, Version, Writer};
 use super::store::Store;
-use crate::difference::EXCHANGED_KEYS;
 use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode, TableMode};
 use crate::txn::trx::Undo;
 
@@ -37,6 +35,18 @@ pub enum WriteError {
     ForeignKey(ForeignKeyError),
     /// A cascade was too deep, or was interrupted.
     Limit(Box<DbError>),
+    /// The write was preempted between two of its steps.
+    Paused(PreemptionPoint),
+}
+
+impl WriteError {
+    /// Returns whether the write will continue from its [`WriteProgress`].
+    pub(crate) fn is_suspension(&self) -> bool {
+        matches!(
+            self,
+            WriteError::Lock(LockError::Wait) | WriteError::Paused(_)
+        )
+    }
 }
 
 /// A foreign key violation.
@@ -61,6 +71,8 @@ pub struct WriteProgress {
     pub undo_start: Option<usize>,
     /// The number of completed steps.
     pub steps_done: usize,
+    /// The latest step whose preemption point the write has passed.
+    pub passed_point: Option<usize>,
     /// Whether the row itself has been modified.
     pub written: bool,
     /// The cascaded write that is in progress within the current step.
@@ -145,6 +157,7 @@ impl Store {
         }
         while progress.steps_done < layout.indexes.len() && result.is_ok() {
             let index_no = progress.steps_done;
+            self.pause_before_entry(layout, index_no, row, progress)?;
             result = self.check_parents_for_index(session, layout, index_no, row);
             if result.is_ok() {
                 result = self.insert_step(session, layout, index_no, row, duplicate_lock_mode);
@@ -157,6 +170,48 @@ impl Store {
             self.log_write(layout, row, WriteStage::Complete);
         }
         self.finish_write(session, progress, result)
+    }
+
+    /// Pauses a write once before the duplicate check of a unique secondary index, if that index has a
+    /// record with the key of `row`. Other sessions can then wait for the part of the row that is already
+    /// written, even if the check is going to fail and remove it. If the key is free, a session that takes
+    /// it during the pause could as well have taken it before the write.
+    fn pause_before_entry(
+        &mut self,
+        layout: &TableLayout,
+        index_no: usize,
+        row: &Row,
+        progress: &mut WriteProgress,
+    ) -> Result<(), WriteError> {
+        let index = &layout.indexes[index_no];
+        let step = Some(progress.steps_done);
+        if index_no == 0
+            || !index.unique
+            || std::mem::replace(&mut progress.passed_point, step) == step
+            || !self.preemptor.is_armed()
+        {
+            return Ok(());
+        }
+        let key = layout.key(index, row);
+        let fields = index.declared_fields(&key);
+        if fields.iter().any(KeyField::is_null) || self.first_equal(index, fields).is_none() {
+            return Ok(());
+        }
+        let name = format!("{}.{}", layout.table.name, index.name);
+        let point = self.preemptor.reach(PointKind::IndexEntry, &name);
+        point.map_or(Ok(()), |point| Err(WriteError::Paused(point)))
+    }
+
+    /// Returns the position of the first record of an index that starts with `fields`, even if it is
+    /// delete-marked.
+    fn first_equal(&mut self, index: &IndexLayout, fields: &[KeyField]) -> Option<Pos> {
+        let prefix = Key(fields.into());
+        let pos = match self.records(index.id).first(Bound::Included(&prefix)) {
+            Some((found, _)) => Pos::Record(found.clone()),
+            None => Pos::Supremum,
+        };
+        self.record_newest_read(index.id, &pos);
+        matches!(&pos, Pos::Record(found) if found.starts_with(fields)).then_some(pos)
     }
 
     fn insert_step(
@@ -349,17 +404,11 @@ impl Store {
     ) -> Result<(), WriteError> {
         let index = &layout.indexes[index_no];
         let unique_fields = index.declared_fields(key).to_vec();
-        let prefix = Key(unique_fields.clone().into());
-        let mut pos = match self.records(index.id).first(Bound::Included(&prefix)) {
-            Some((found, _)) => Pos::Record(found.clone()),
-            None => Pos::Supremum,
+        let Some(mut pos) = self.first_equal(index, &unique_fields) else {
+            return Ok(());
         };
-        self.record_newest_read(index.id, &pos);
         let equal =
             |pos: &Pos| matches!(pos, Pos::Record(found) if found.starts_with(&unique_fields));
-        if !equal(&pos) {
-            return Ok(());
-        }
         self.begin_duplicate_check(session);
         loop {
             // On the record after the equal ones, a plain INSERT on MySQL locks only the gap.
@@ -433,6 +482,10 @@ impl Store {
             } else if step.is_multiple_of(2) {
                 self.update_old_record(session, layout, step / 2, old, new)
             } else {
+                let index = &layout.indexes[step / 2];
+                if layout.key(index, old) != layout.key(index, new) {
+                    self.pause_before_entry(layout, step / 2, new, progress)?;
+                }
                 // A cascaded update skips the parent check, because the new parent is still being
                 // written.
                 let checks = progress.cascade_depth == 0;
@@ -445,22 +498,6 @@ impl Store {
         }
         if result.is_ok() {
             self.log_write(layout, new, WriteStage::Complete);
-        }
-        if let Err(WriteError::Duplicate(at, _)) = &result
-            && let Some(index) = layout.indexes.get(*at)
-        {
-            let name = |row: &Row| {
-                let mut digest = Digest::new(u64::from(index.id.0));
-                index
-                    .declared_fields(&layout.key(index, row))
-                    .hash(&mut digest);
-                digest.finish()
-            };
-            if name(old) != name(new) {
-                self.differences
-                    .record_if_caused(&EXCHANGED_KEYS, name(new));
-                self.differences.record_cause(&EXCHANGED_KEYS, name(old));
-            }
         }
         self.finish_write(session, progress, result)
     }

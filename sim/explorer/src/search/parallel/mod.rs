@@ -123,7 +123,7 @@ impl ActiveExploration {
             reductions: self.reductions,
             injected_bug: self.injected_bug,
             plan_mode: self.plan_mode,
-            plan: self.plan.clone(),
+            plans: self.plans.clone(),
             tolerated: self.global.config.tolerated.clone(),
             preemptions: self.global.state.budget.preemptions,
             outcome_query: self

@@ -36,7 +36,7 @@ pub(super) struct Job<'a> {
     pub(super) reductions: Reductions,
     pub(super) injected_bug: InjectedBug,
     pub(super) plan_mode: PlanMode,
-    pub(super) plan: Option<PlanChoice>,
+    pub(super) plans: Vec<PlanChoice>,
     pub(super) tolerated: Vec<Finding>,
     pub(super) preemptions: u32,
     pub(super) outcome_query: Option<Arc<str>>,
@@ -135,8 +135,8 @@ impl Job<'_> {
         if let Some(race) = &mut run.global.race {
             race.serial_results.omits_jumps = true;
         }
-        if let Some(plan) = &self.plan {
-            run.global.use_plans(std::slice::from_ref(plan));
+        if !self.plans.is_empty() {
+            run.global.use_plans(&self.plans);
         }
         run.global.set_preemptions(self.preemptions);
         if self.until == StopCondition::Exhausted {

@@ -37,6 +37,15 @@ pub(super) struct ReadRequest<'p> {
     pub(super) exposes_row_order: bool,
 }
 
+impl ReadRequest<'_> {
+    /// Returns whether the request reads one row by a unique key, and has no order or limit.
+    fn is_lookup(&self) -> bool {
+        matches!(&self.source.range[..], [entry] if entry.has_constant_unique_key())
+            && self.order.is_empty()
+            && self.limit.is_none()
+    }
+}
+
 /// One step of the nested loops.
 #[derive(Debug)]
 enum JoinStep<'p> {
@@ -120,7 +129,9 @@ impl<'e, S: Storage> Executor<'e, S> {
             };
             let is_deferred = conjunct.has_subquery
                 && matches!(request.purposes, [Purpose::Update | Purpose::Delete])
-                && self.storage.defers_subquery_of_write(&conjunct.expr);
+                && self
+                    .storage
+                    .defers_subquery_of_write(&conjunct.expr, request.is_lookup());
             let uses = conjunct.uses | u64::from(is_deferred);
             attach(&mut steps, 0, probe.unwrap_or(&conjunct.expr), uses);
         }

@@ -422,7 +422,8 @@ pub trait Storage: Host {
 
     /// Returns whether a single-table `UPDATE` or `DELETE` tests this predicate, which contains a
     /// subquery, only after it has locked a row, even if the predicate does not depend on the row.
-    fn defers_subquery_of_write(&self, _predicate: &Expr) -> bool {
+    /// `is_lookup` means that the write finds its row by a unique key, without `ORDER BY` or `LIMIT`.
+    fn defers_subquery_of_write(&self, _predicate: &Expr, _is_lookup: bool) -> bool {
         false
     }
 
