@@ -286,7 +286,8 @@ pub(crate) struct CheckOptions {
     /// Whether to also check the other query plans that the server could choose, for example for
     /// larger tables. `default` checks only the simulator's usual plans. `warn` checks the others
     /// too, and gives a warning for a bug that needs one of them. `all` fails for such a bug
-    /// [default: the file's `plans` key, ROWLOCK_PLANS, or warn]
+    /// [default: the file's `plans` key, ROWLOCK_PLANS, or else all on MySQL and MariaDB, and warn
+    /// elsewhere]
     #[arg(long, value_name = "MODE", help_heading = "What to check")]
     pub(crate) plans: Option<rowlock_pipeline::PlanMode>,
     /// Save each counterexample in this directory as a schedule file, which lists its statements in

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Dialect;
 use crate::verdict::Violation;
 
 /// A non-default decision of the database server, such as another query plan, that stays in effect
@@ -107,7 +108,7 @@ impl PlanChoice {
     }
 
     /// Returns whether this choice delays InnoDB's purge of deleted records. A violation that needs
-    /// another query plan is only a warning by default, since the server may choose that plan only
+    /// another query plan can be a mere warning, since the server may choose that plan only
     /// for other table sizes. A purge can be late at any size, so a violation that needs it always
     /// counts.
     pub fn is_delayed_purge(&self) -> bool {
@@ -139,16 +140,27 @@ pub struct PlanForcing {
 }
 
 /// Whether an exploration tries alternative plans, and how it reports a violation that needs one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlanMode {
     /// Only the default plans are explored.
     Default,
     /// A violation that needs an alternative plan is a warning and does not change the verdict.
-    #[default]
     Warn,
-    /// A violation that needs an alternative plan is a violation like any other.
+    /// A violation that needs an alternative plan is a violation like any other. On MySQL and MariaDB, a
+    /// known difference from the server also makes a pass `incomplete`.
     All,
+}
+
+impl PlanMode {
+    /// Returns the mode of a check that sets none. InnoDB's statistics lag behind its tables, so MySQL and
+    /// MariaDB can choose another plan even for the rows of the check.
+    pub fn default_for(dialect: Dialect) -> PlanMode {
+        match dialect {
+            Dialect::MySql | Dialect::MariaDb => PlanMode::All,
+            _ => PlanMode::Warn,
+        }
+    }
 }
 
 impl fmt::Display for PlanMode {

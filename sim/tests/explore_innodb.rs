@@ -214,11 +214,8 @@ fn an_index_intersection_deadlocks_in_one_order_of_its_indexes() {
     let more = format!("{rows}, (7, 9, 0, 0), (8, 9, 1, 0), (9, 9, 2, 0)");
     for (rows, suffix) in [(rows, ""), (&more, ", starting with member")] {
         let found = explore(Flavor::MYSQL, &TWO_EQUALITIES.replace("ROWS", rows));
-        assert_eq!(found.verdict, Verdict::Holds);
-        let [warning] = &found.plans.warnings[..] else {
-            panic!("{:?}", found.plans);
-        };
-        let plan = &warning.schedule.plans[0];
+        let found = violation(found);
+        let plan = &found.schedule.plans[0];
         assert_eq!(plan.name(), format!("{name}{suffix}"));
         assert_eq!(plan.is_forcible(), suffix.is_empty());
     }
@@ -516,4 +513,70 @@ process = [
 ";
     let found = explore(Flavor::MYSQL, text);
     assert!(matches!(found.verdict, Verdict::Unsupported(_)), "{found}");
+}
+
+#[test]
+fn a_limit_can_keep_any_of_the_rows_that_tie() {
+    let text = "
+setup = 'CREATE TABLE job (id INT PRIMARY KEY, prio INT); INSERT INTO job VALUES (1, 0), (2, 0), (3, 0)'
+allow_no_contention = true
+process = [{ name = 'w', step = [{ sql = 'DELETE FROM job ORDER BY prio LIMIT 1' }] }]
+at_end = [{ name = 'the second job stays', sql = 'SELECT 1 FROM job WHERE id = 2 HAVING count(*) = 0' }]
+";
+    let found = violation(explore(Flavor::MYSQL, text));
+    let plan = found.schedule.plans[0].name();
+    assert_eq!(plan, "rows with equal sort keys rotated by 1");
+}
+
+/// MySQL 9.7 can lock the rows of the derived table earlier than the simulator does.
+#[test]
+fn a_known_difference_makes_a_pass_incomplete_unless_it_is_accepted() {
+    let text = "
+setup = '''
+CREATE TABLE job (id INT PRIMARY KEY, state INT NOT NULL, runs INT NOT NULL);
+INSERT INTO job VALUES (1, 0, 0), (2, 0, 0);
+'''
+isolation = ['read committed']
+never = [{ name = 'a job runs twice', sql = 'SELECT id FROM job WHERE runs > 1' }]
+
+[[process]]
+name = 'worker'
+count = 2
+
+[[process.step]]
+on_error = 'continue'
+sql = '''
+UPDATE job JOIN (SELECT id FROM job WHERE state = 0 ORDER BY id LIMIT 2 FOR UPDATE SKIP LOCKED) c
+ON c.id = job.id SET state = 1, runs = runs + 1'''
+";
+    let found = explore(Flavor::MYSQL, text);
+    assert!(matches!(found.verdict, Verdict::Incomplete(_)), "{found}");
+    let accepted = explore(Flavor::MYSQL, &format!("plans = 'warn'\n{text}"));
+    assert_eq!(accepted.verdict, Verdict::Holds);
+}
+
+/// MariaDB 11.8 locks the gap before the first account, and so blocks the insert.
+#[test]
+fn mariadb_looks_up_a_null_from_a_const_table_as_zero() {
+    let text = "
+setup = '''
+CREATE TABLE account (id INT PRIMARY KEY);
+CREATE TABLE job (id INT PRIMARY KEY, owner INT);
+INSERT INTO account VALUES (2), (3);
+INSERT INTO job VALUES (1, NULL), (2, NULL);
+'''
+isolation = ['repeatable read']
+guarantees = ['no deadlock']
+
+[[process]]
+name = 'worker'
+count = 2
+step = [
+    { sql = 'BEGIN' },
+    { sql = 'SELECT job.id FROM account JOIN job ON account.id = job.owner WHERE job.id = 2 LOCK IN SHARE MODE' },
+    { sql = 'INSERT INTO account VALUES (1)', on_error = 'continue' },
+    { sql = 'COMMIT' },
+]
+";
+    violation(explore(Flavor::MARIADB_11_8, text));
 }

@@ -136,8 +136,9 @@ const TWO_THEN_ONE: &str =
 
 #[rustfmt::skip]
 const MYSQL: &[Case] = &[
-    ("Order of ties", "", &["!SELECT id FROM job ORDER BY prio LIMIT 1"]),
-    ("Order of ties", "", &["!DELETE FROM job ORDER BY prio LIMIT 1"]),
+    ("Order of ties", "", &["!SELECT id FROM job ORDER BY prio LIMIT 2"]),
+    ("Order of ties", "", &["!DELETE FROM job ORDER BY prio LIMIT 2"]),
+    ("", "", &["SELECT id FROM job ORDER BY prio LIMIT 1"]),
     (
         "Order of ties",
         "INSERT INTO team WITH RECURSIVE s (i) AS (SELECT 3 UNION ALL SELECT i + 1 FROM s WHERE i < 40)
@@ -153,7 +154,12 @@ const MYSQL: &[Case] = &[
     (
         "Semijoins that start with the subquery",
         "INSERT INTO job (id) VALUES (4), (5), (6), (7), (8), (9), (10), (11), (12)",
-        &["!DELETE FROM job WHERE id IN (SELECT id FROM team)"],
+        &["!DELETE FROM job WHERE id IN (SELECT id FROM team)", "UPDATE team SET n = 2"],
+    ),
+    (
+        "",
+        "INSERT INTO job (id) VALUES (4), (5), (6), (7), (8), (9), (10), (11), (12)",
+        &["DELETE FROM job WHERE id IN (SELECT id FROM team)"],
     ),
     (
         "Joins with a locking derived table (MySQL)",

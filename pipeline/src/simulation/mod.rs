@@ -82,7 +82,7 @@ pub struct ExploreOptions {
     /// The threads that a large exhaustive search may use. The sweep of workers uses up to two.
     pub threads: Threads,
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
-    /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
+    /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::default_for`].
     pub plans: Option<PlanMode>,
     /// Whether the other victims of a deadlock are the only alternative that is explored. See
     /// [`Explorer::only_other_victims`].

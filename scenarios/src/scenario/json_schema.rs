@@ -146,9 +146,9 @@ struct CaseKeys {
     /// leaves out when it compares a result with that of running the processes one after another.
     ignore: Option<Vec<String>>,
     /// Whether to also check the other query plans that the server could choose, for example for
-    /// larger tables. `"default"` checks only the simulator's usual plans. `"warn"`, the default,
+    /// larger tables. `"default"` checks only the simulator's usual plans. `"warn"`
     /// checks the others too, and gives a warning for a bug that needs one of them. `"all"` fails
-    /// for such a bug.
+    /// for such a bug. The default is `"all"` on MySQL and MariaDB, and `"warn"` elsewhere.
     plans: Option<Plans>,
     /// The client programs that run concurrently.
     process: Option<Vec<Process>>,

@@ -637,6 +637,9 @@ impl Explorer {
         });
         match started {
             Ok(global) => Ok(Ok(ActiveExploration {
+                plan_mode: self
+                    .plan_mode
+                    .unwrap_or(PlanMode::default_for(global.db.dialect())),
                 global,
                 checks,
                 bounds: searched,
@@ -647,7 +650,6 @@ impl Explorer {
                 guarantees: self.guarantees,
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
-                plan_mode: self.plan_mode.unwrap_or_default(),
                 has_only_victims: self.has_only_victims,
                 plan_share: self.plan_share,
                 records_traces: self.records_traces,

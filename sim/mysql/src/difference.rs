@@ -6,7 +6,8 @@
 
 use rowlock_engine::difference::KnownDifference;
 
-/// The known differences from MySQL and MariaDB that a check announces in a note.
+/// The known differences from MySQL and MariaDB that a check announces in a note. By default, each
+/// also makes a pass `incomplete`.
 pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &ORDER_OF_TIES,
     &LARGE_JOIN,
@@ -20,9 +21,10 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
 
 pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
     name: "Order of ties",
-    description: "Rows with equal sort keys are tried in the server's usual order, in scan order and \
-        reversed. The server may return them in any order.",
-    condition: "its `LIMIT` follows a sort, and would keep other rows in a further order of ties",
+    description: "Rows with equal sort keys are tried in the server's usual order, in scan order, \
+        reversed, and rotated by up to eight rows. The server may return them in any order.",
+    condition: "its `LIMIT` follows a sort, and chooses several of three or more different rows that \
+        tie, or one of more than ten",
     note: "may find other rows on a real server, because not all orders of rows with equal sort \
         keys are checked; add a unique column to the ORDER BY",
     can_cause_false_alarm: false,
@@ -43,8 +45,8 @@ pub(crate) static SUBQUERY_FIRST: KnownDifference = KnownDifference {
     name: "Semijoins that start with the subquery",
     description: "The simulator reads all rows of the subquery before it looks up the first one, \
         whereas the server alternates. The locks are the same, but not their order.",
-    condition: "it has such a plan and locks the rows of both tables, and the subquery is not a \
-        lookup by a unique key",
+    condition: "it has such a plan and locks the rows of both tables, the subquery is not a \
+        lookup by a unique key, and its table has several rows and is written or locked exclusively",
     note: "may lock the rows of the subquery and of the outer table in another order on a real \
         server, so a deadlock can be missed",
     can_cause_false_alarm: false,

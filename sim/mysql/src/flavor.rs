@@ -236,6 +236,12 @@ impl Flavor {
         }
     }
 
+    /// Returns whether a join looks up the key 0 if a `const` table has given it NULL for a unique
+    /// integer key that cannot be NULL. The lookup matches nothing, but takes its locks.
+    pub fn looks_up_null_as_zero(self) -> bool {
+        self.server == Server::MariaDb118
+    }
+
     /// Returns whether a multi-table `UPDATE` reads its outermost table semi-consistently.
     pub fn joins_semi_consistently(self) -> bool {
         !self.is_mariadb()

@@ -50,8 +50,8 @@ pub trait Verify: Sized {
     /// If `ROWLOCK_REPLAY=FILE` is set and `FILE` is a schedule saved by an earlier failure of this
     /// test, only that schedule is run.
     ///
-    /// A violation that needs an alternative query plan is printed to standard error as a warning.
-    /// It fails the test only with [`Explorer::plans`] set to `All`, or with `ROWLOCK_PLANS=all`.
+    /// On PostgreSQL, a violation that needs an alternative query plan is printed to standard error as a
+    /// warning. It fails the test only with [`Explorer::plans`] set to `All`, or with `ROWLOCK_PLANS=all`.
     ///
     /// # Panics
     /// Panics if a property is violated, or if a run is for review, which means that it ends

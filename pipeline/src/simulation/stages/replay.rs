@@ -38,9 +38,10 @@ impl Check<'_> {
             .options
             .plans
             .or(self.case.plans)
-            .or_else(from_variable);
+            .or_else(from_variable)
+            .unwrap_or(PlanMode::default_for(self.case.database));
         let mut needed = saved.file.schedule.plans.iter();
-        if needed.any(|plan| !plan.offers_victims()) && plans != Some(PlanMode::All) {
+        if needed.any(|plan| !plan.offers_victims()) && plans != PlanMode::All {
             return saved.inapplicable(
                 "it needs another query plan, and this check does not require all plans",
             );

@@ -12,7 +12,9 @@
 use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
+use rowlock_model::Dialect;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, NoteKind};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::scope::BoundKind;
@@ -27,7 +29,7 @@ use crate::state::global::GlobalState;
 
 impl Explorer {
     /// Sets whether alternative query plans are explored, and whether a violation that needs one is
-    /// a warning or a violation. The default is [`PlanMode::Warn`].
+    /// a warning or a violation. [`PlanMode::default_for`] gives the default.
     #[must_use]
     pub fn plans(mut self, mode: PlanMode) -> Explorer {
         self.plan_mode = Some(mode);
@@ -223,7 +225,28 @@ impl ActiveExploration {
             let UnexploredPlan { plan, reason } = first.clone();
             exploration.verdict = stopped_with(reason, plan);
         }
+        // Only the last search of a check can claim `holds`, and a worker that never ends has no such claim.
+        if exploration.verdict == Verdict::Holds
+            && !exploration.needs_clock_advance
+            && !self.global.config.has_lasting_workers
+        {
+            exploration.add_leftovers(self.unsimulated_behavior());
+        }
         Ok(())
+    }
+
+    /// Returns the leftover for the known differences from MySQL or MariaDB that any search has met, unless
+    /// the mode accepts them. Each is a plan or a decision of the server that the simulator cannot try.
+    fn unsimulated_behavior(&self) -> Option<Leftover> {
+        let is_innodb = matches!(self.global.db.dialect(), Dialect::MySql | Dialect::MariaDb);
+        let notes = self.difference_notes();
+        if !is_innodb || self.plan_mode != PlanMode::All || notes.is_empty() {
+            return None;
+        }
+        let reason = "a real server can run a statement in a way that the simulator has not tried";
+        let hint = "to accept that risk, pass `--plans warn` or set `plans = \"warn\"`";
+        let leftover = Leftover::new(LeftoverKind::Uncontrolled, reason);
+        Some(leftover.notes(notes).hint(hint))
     }
 
     /// Switches to the plans of a schedule, or back to the default ones.

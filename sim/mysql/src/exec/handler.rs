@@ -95,6 +95,27 @@ pub struct Handler<'a> {
     pub invocation: Option<Invocation>,
 }
 
+/// Returns whether a scan looks up NULL, which comes from a `const` table of the join, in a unique
+/// integer key that cannot be NULL.
+fn is_null_from_const_table(scan: &Scan<'_>, bounds: &[ColumnPredicate]) -> bool {
+    let [bound] = bounds else {
+        return false;
+    };
+    let Some(column) = scan.table.columns.get(bound.column) else {
+        return false;
+    };
+    let mut unique = scan.table.indexes.iter().filter(|index| index.unique);
+    scan.follows_constant_rows
+        && !scan.is_outermost
+        && bound.op == KeyOp::Eq
+        && bound.has_only_nulls()
+        && !scan.entry.conditions[bound.condition].constant
+        && column.not_null.is_some()
+        && matches!(column.ty, DeclaredType::Int { .. })
+        && unique
+            .any(|index| matches!(&index.keys[..], [key] if key.column() == Some(bound.column)))
+}
+
 impl Store {
     /// Records how far a scan has come with a request for its next row, if it is a [`RangeScan`].
     fn advance_range_scan(
@@ -333,7 +354,11 @@ impl Handler<'_> {
 
     fn open_live(&mut self, scan: &Scan<'_>) -> Result<usize, Stop> {
         self.join();
-        let plan = self.scan_plan(scan, scan.access, &bounds(scan))?;
+        let mut bounds = bounds(scan);
+        if self.store.flavor.looks_up_null_as_zero() && is_null_from_const_table(scan, &bounds) {
+            bounds[0].values = Some(vec![Value::Int(0)]);
+        }
+        let plan = self.scan_plan(scan, scan.access, &bounds)?;
         let table = scan.table.id;
         // Even a locking read cannot use an index that is newer than the transaction's snapshot.
         let is_older = |view| view < plan.layout.indexes[plan.index].created;
@@ -839,7 +864,7 @@ impl Storage for Handler<'_> {
     }
 
     fn note_tie_dependence(&mut self, ties: TieOverride) {
-        self.store.plans.record(alternatives::tie_name(ties), None);
+        self.store.plans.record(&alternatives::tie_name(ties), None);
     }
 
     fn note_unexplored_ties(&mut self) {

@@ -7,6 +7,7 @@ use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::victims::Candidacy;
 use super::{LockKind, Mode, RecordLock, RowWait, TableMode, must_wait};
+use crate::difference::SUBQUERY_FIRST;
 use crate::flavor::Flavor;
 use crate::storage::key::Pos;
 use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
@@ -56,6 +57,10 @@ impl Store {
         let covers = |(t, m): &(TableId, TableMode)| *t == table && m.covers(mode);
         if !held.iter().any(covers) {
             self.trx_mut(session).tables.push((table, mode));
+            if mode == TableMode::IntentionExclusive {
+                self.differences
+                    .record_cause(&SUBQUERY_FIRST, u64::from(table.0));
+            }
         }
     }
 

@@ -67,18 +67,23 @@ pub(super) enum Hint {
 }
 
 /// Returns the name of the plan that orders ties in the given way.
-pub(crate) fn tie_name(ties: TieOverride) -> &'static str {
-    match ties {
-        TieOverride::ScanOrder => "rows with equal sort keys in scan order",
-        TieOverride::Reversed => "rows with equal sort keys in reverse order",
-    }
+pub(crate) fn tie_name(ties: TieOverride) -> String {
+    let order = match ties {
+        TieOverride::ScanOrder => "in scan order",
+        TieOverride::Reversed => "in reverse order",
+        TieOverride::Rotated(turn) => &format!("rotated by {turn}"),
+    };
+    format!("rows with equal sort keys {order}")
 }
 
 /// Returns the order of ties that the current request must use.
 pub(crate) fn tie_override(plans: &PlanRegistry) -> Option<TieOverride> {
     let name = plans.in_use()?;
     let all = [TieOverride::ScanOrder, TieOverride::Reversed];
-    all.into_iter().find(|ties| tie_name(*ties) == name)
+    let rotations = (1..=TieOverride::ROTATION_MAX).map(TieOverride::Rotated);
+    all.into_iter()
+        .chain(rotations)
+        .find(|ties| tie_name(*ties) == name)
 }
 
 /// Returns the plan in use for a source, and the tables whose row counts influenced it. Records the

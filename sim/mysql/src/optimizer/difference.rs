@@ -76,7 +76,6 @@ impl Handler<'_> {
         let server = self.store.flavor.server;
         let info = self.info;
         let level = self.store.session(self.session).level;
-        let differences = &mut self.store.differences;
         if let Some((at, _, select)) = simple_subquery(plan.source)
             && chosen.method != JoinMethod::SubqueryPerRow
             && chosen.access[0].conditions.contains(&at)
@@ -84,7 +83,15 @@ impl Handler<'_> {
             && (locks_rows(&select.source)
                 || info.takes_shared_locks(level, info.writes, plan.read_context.in_set))
         {
-            differences.record(&SUBQUERY_FIRST);
+            for table in stored_tables(&select.source) {
+                let layout = self.store.layout(table);
+                if self.store.records(layout.clustered().id).iter().count() > 1 {
+                    let table = u64::from(table.0);
+                    self.store
+                        .differences
+                        .record_if_caused(&SUBQUERY_FIRST, table);
+                }
+            }
         }
         // A write becomes a join only without `ORDER BY` and `LIMIT`.
         if plan.purposes[0] == Purpose::Read || !plan.order.is_empty() || plan.limit.is_some() {
@@ -97,7 +104,7 @@ impl Handler<'_> {
             && level <= Isolation::ReadCommitted
             && !entry.has_constant_unique_key()
         {
-            differences.record(&SEMIJOIN_KEEPS_LOCKS);
+            self.store.differences.record(&SEMIJOIN_KEEPS_LOCKS);
         }
         if server != Server::MariaDb1011 && info.reads_assigned_column {
             // The server runs the update as a join, whose assignments can read the old values.

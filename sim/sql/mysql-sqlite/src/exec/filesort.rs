@@ -37,7 +37,15 @@ impl<S: Storage> Executor<'_, S> {
             if ties == TieOverride::Reversed {
                 order.reverse();
             }
-            interrupt::sort_by(&mut order, &compare).map(|()| order)
+            interrupt::sort_by(&mut order, &compare)?;
+            if let TieOverride::Rotated(turn) = ties
+                && kept(limit) < count
+            {
+                let group = tie_across(&order, kept(limit), &compare);
+                let turn = turn.checked_rem(group.len()).unwrap_or(0);
+                order[group].rotate_left(turn);
+            }
+            Ok::<_, DbError>(order)
         };
         if let Some(ties) = self.storage.tie_override() {
             return sorted(ties);
@@ -61,7 +69,16 @@ impl<S: Storage> Executor<'_, S> {
                 for (at, row) in first[group.start..].iter_mut().enumerate() {
                     *row = ties[(turn + at) % ties.len()];
                 }
-                if ties.len() > 2 && !effects.contains(&effect(&first)) {
+                let other = effect(&first);
+                if ties.len() <= 2 || effects.contains(&other) {
+                    continue;
+                }
+                if turn <= TieOverride::ROTATION_MAX {
+                    self.storage.note_tie_dependence(TieOverride::Rotated(turn));
+                    effects.push(other);
+                }
+                // The rotations cover every choice only if the limit keeps one of the ties.
+                if turn > TieOverride::ROTATION_MAX || first.len() > group.start + 1 {
                     self.storage.note_unexplored_ties();
                     break;
                 }

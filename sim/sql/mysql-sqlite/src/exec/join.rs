@@ -255,6 +255,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             };
             bounds.push(self.stored_bounds(entry, condition, operands)?);
         }
+        let mut earlier = context.choice.order.iter().take_while(|at| **at != number);
+        let range = &context.request.source.range;
         let mut cursor = self.storage.open(&Scan {
             entry,
             number,
@@ -277,6 +279,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 .order
                 .first()
                 .is_none_or(|first| *first == number),
+            follows_constant_rows: earlier.all(|at| range[*at].has_constant_unique_key()),
             read_context: self.read_context,
         })?;
         let scanning = (at, number, conditions);

@@ -220,6 +220,8 @@ pub struct Scan<'p> {
     pub is_joined: bool,
     /// Whether the entry comes first in the join order.
     pub is_outermost: bool,
+    /// Whether all entries before this one in the join order are read by constant unique keys.
+    pub follows_constant_rows: bool,
     /// The read context.
     pub read_context: ReadContext,
 }
@@ -475,6 +477,14 @@ pub enum TieOverride {
     ScanOrder,
     /// The opposite order.
     Reversed,
+    /// The order of the scan, except that the ties which a limit divides begin this many rows later, and
+    /// wrap around.
+    Rotated(usize),
+}
+
+impl TieOverride {
+    /// The greatest rotation that is tried. Each rotation costs a search.
+    pub const ROTATION_MAX: usize = 8;
 }
 
 /// The session and server state that expressions can access.
