@@ -15,8 +15,8 @@ pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
             plan.name()
         )],
         PlanChoice::OtherVictim => vec![
-            "this victim needs a busier table, in which the scans of the other transactions lock \
-             more rows"
+            "this victim needs a busier table, in which the other transactions lock rows on more \
+             pages"
                 .to_owned(),
         ],
         PlanChoice::SeparateDetection => vec![format!(

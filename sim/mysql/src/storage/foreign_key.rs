@@ -329,7 +329,8 @@ impl Store {
         };
         self.lock_table(session, child.table.id, intention);
         // A parent can have any number of children, unless the foreign key is unique.
-        if !restricts && !(index.unique && parts.len() == index.declared_columns) {
+        let has_one_child = index.unique && parts.len() == index.declared_columns;
+        if !restricts && !has_one_child {
             self.trx_mut(session).range_scans.add_other();
         }
         let gaps = self.trx(session).level > Isolation::ReadCommitted;
