@@ -641,6 +641,9 @@ impl Explorer {
         });
         match started {
             Ok(global) => Ok(Ok(ActiveExploration {
+                plan_mode: self
+                    .plan_mode
+                    .unwrap_or(PlanMode::default_for(global.db.dialect())),
                 global,
                 checks,
                 bounds: searched,
@@ -651,13 +654,12 @@ impl Explorer {
                 guarantees: self.guarantees,
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
-                plan_mode: self.plan_mode.unwrap_or_default(),
                 has_only_victims: self.has_only_victims,
                 plan_share: self.plan_share,
                 records_traces: self.records_traces,
                 locator: self.locator,
                 routine_locator: self.routine_locator.clone(),
-                plan: None,
+                plans: Vec::new(),
                 parallelism,
             })),
             Err(abort) => conclude(abort, scope, output),
@@ -788,9 +790,8 @@ pub(crate) struct ActiveExploration {
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
     pub(crate) routine_locator: Option<crate::recorder::stacks::RoutineLocator>,
-    /// The alternative query plan that is being explored, or `None` if all statements use their
-    /// default plans.
-    pub(crate) plan: Option<PlanChoice>,
+    /// The alternatives that are being explored. There are none if all statements use their default plans.
+    pub(crate) plans: Vec<PlanChoice>,
     pub(crate) parallelism: Option<Parallelism>,
 }
 

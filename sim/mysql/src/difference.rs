@@ -6,27 +6,25 @@
 
 use rowlock_engine::difference::KnownDifference;
 
-/// The known differences from MySQL and MariaDB that a check announces in a note.
+/// The known differences from MySQL and MariaDB that a check announces in a note. By default, each
+/// also makes a pass `incomplete`.
 pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &ORDER_OF_TIES,
     &LARGE_JOIN,
     &SUBQUERY_FIRST,
     &LOCKING_DERIVED_TABLE,
-    &UNCORRELATED_EXISTS,
     &PREFIX_INDEX,
     &SEMIJOIN_KEEPS_LOCKS,
-    &ORDER_OF_ASSIGNMENTS,
-    &EXCHANGED_KEYS,
-    &DEADLOCK_VICTIM,
     &TIME_OF_DETECTION,
     &AUTO_INC_DEADLOCK,
 ];
 
 pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
     name: "Order of ties",
-    description: "Rows with equal sort keys are tried in the server's usual order, in scan order and \
-        reversed. The server may return them in any order.",
-    condition: "its `LIMIT` follows a sort, and would keep other rows in a further order of ties",
+    description: "Rows with equal sort keys are tried in the server's usual order, in scan order, \
+        reversed, and rotated by up to eight rows. The server may return them in any order.",
+    condition: "its `LIMIT` follows a sort, and chooses several of three or more different rows that \
+        tie, or one of more than ten",
     note: "may find other rows on a real server, because not all orders of rows with equal sort \
         keys are checked; add a unique column to the ORDER BY",
     can_cause_false_alarm: false,
@@ -47,8 +45,8 @@ pub(crate) static SUBQUERY_FIRST: KnownDifference = KnownDifference {
     name: "Semijoins that start with the subquery",
     description: "The simulator reads all rows of the subquery before it looks up the first one, \
         whereas the server alternates. The locks are the same, but not their order.",
-    condition: "it has such a plan and locks the rows of both tables, and the subquery is not a \
-        lookup by a unique key",
+    condition: "it has such a plan and locks the rows of both tables, the subquery is not a \
+        lookup by a unique key, and its table has several rows and is written or locked exclusively",
     note: "may lock the rows of the subquery and of the outer table in another order on a real \
         server, so a deadlock can be missed",
     can_cause_false_alarm: false,
@@ -62,16 +60,6 @@ pub(crate) static LOCKING_DERIVED_TABLE: KnownDifference = KnownDifference {
     condition: "it is such a write below REPEATABLE READ, and the derived table does not come first",
     note: "may lock the rows of the derived table earlier on a real server, so a deadlock can be \
         missed",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static UNCORRELATED_EXISTS: KnownDifference = KnownDifference {
-    name: "Uncorrelated `EXISTS` (MySQL)",
-    description: "An `UPDATE` or `DELETE` by a unique key locks its row on the server even if the \
-        `EXISTS` in its `WHERE` clause is false. The simulator tests the `EXISTS` first.",
-    condition: "it is such a write",
-    note: "may lock a row on a real server even if the EXISTS condition is false, so a deadlock can \
-        be missed",
     can_cause_false_alarm: false,
 };
 
@@ -91,37 +79,6 @@ pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {
         not match. The simulator releases them.",
     condition: "it is such an update below REPEATABLE READ, and not one by a unique key",
     note: "may keep locks on rows that do not match on a real server, so a deadlock can be missed",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static ORDER_OF_ASSIGNMENTS: KnownDifference = KnownDifference {
-    name: "Order of assignments (MySQL, MariaDB 11.8)",
-    description: "`UPDATE p SET n = n + 1, k = n WHERE id IN (SELECT a FROM q)` assigns the old `n` \
-        to `k` on the server, which converts the subquery to a join, and the new `n` in the \
-        simulator.",
-    condition: "it is such an update, and reads a column after assigning to it",
-    note: "may read the old value of an assigned column on a real server, which runs the subquery \
-        as a join; put that assignment last",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static EXCHANGED_KEYS: KnownDifference = KnownDifference {
-    name: "Writes of one row",
-    description: "A statement can be preempted before it writes a row, but not between the index \
-        records of that row. Two updates that exchange their unique keys can deadlock on the \
-        server, and both fail with 1062 in the simulator.",
-    condition: "it fails on a unique key that another failing update tries to give up",
-    note: "may deadlock on a real server while two rows exchange a unique key, which is not checked",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static DEADLOCK_VICTIM: KnownDifference = KnownDifference {
-    name: "Deadlock victims",
-    description: "A transaction's weight counts lock structures as if each index were one page. \
-        Another victim is tried only if the lighter transactions have scanned a range, but on larger \
-        tables, lookups of several keys can change the victim too.",
-    condition: "it completes a deadlock on a table of more than 100 rows",
-    note: "can deadlock on a large table, where a real server may roll back another transaction",
     can_cause_false_alarm: false,
 };
 

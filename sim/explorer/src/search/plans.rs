@@ -12,7 +12,9 @@
 use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
+use rowlock_model::Dialect;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, NoteKind};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::scope::BoundKind;
@@ -27,7 +29,7 @@ use crate::state::global::GlobalState;
 
 impl Explorer {
     /// Sets whether alternative query plans are explored, and whether a violation that needs one is
-    /// a warning or a violation. The default is [`PlanMode::Warn`].
+    /// a warning or a violation. [`PlanMode::default_for`] gives the default.
     #[must_use]
     pub fn plans(mut self, mode: PlanMode) -> Explorer {
         self.plan_mode = Some(mode);
@@ -155,18 +157,17 @@ impl ActiveExploration {
                         continue;
                     }
                     Verdict::Holds | Verdict::Vacuous(_) => {
-                        let has_delays = exploration.scope.delays.is_some_and(|it| it.count > 0);
-                        add_victim_notes(&mut exploration.notes, notes, has_delays);
+                        add_victim_notes(&mut exploration.notes, notes);
+                        if exploration.scope.delays.is_some_and(|it| it.count > 0) {
+                            let clause = "other deadlock victims only without delays";
+                            exploration.scope.omissions.insert(clause.to_owned());
+                        }
                         continue;
                     }
-                    Verdict::Violated(violation) | Verdict::Review(violation)
-                        if plan.offers_victims() =>
-                    {
-                        violation.schedule.plans = vec![plan];
+                    Verdict::Violated(_) | Verdict::Review(_) if plan.offers_victims() => {
                         exploration.notes = notes;
                     }
                     Verdict::Violated(violation) | Verdict::Review(violation) => {
-                        violation.schedule.plans = vec![plan];
                         // Prefer a counterexample without any purge, which a replay can force.
                         let plan = PlanChoice::DelayedPurge;
                         let found = self.search_with_plan(&plan, limits, progress)?;
@@ -174,7 +175,6 @@ impl ActiveExploration {
                             && forcible.is_for_review() == violation.is_for_review()
                         {
                             **violation = forcible.clone();
-                            violation.schedule.plans = vec![plan];
                         }
                     }
                     Verdict::Incomplete(reason) => {
@@ -191,10 +191,9 @@ impl ActiveExploration {
                     coverage.explored += 1;
                     continue;
                 }
-                Ok(Verdict::Violated(mut violation) | Verdict::Review(mut violation)) => {
+                Ok(Verdict::Violated(violation) | Verdict::Review(violation)) => {
                     coverage.explored += 1;
                     let is_verdict = mode == PlanMode::All || matches!(plan, PlanChoice::Cached(_));
-                    violation.schedule.plans = vec![plan];
                     if is_verdict {
                         exploration.verdict = Verdict::from(*violation);
                         exploration.notes.clear();
@@ -226,46 +225,84 @@ impl ActiveExploration {
             let UnexploredPlan { plan, reason } = first.clone();
             exploration.verdict = stopped_with(reason, plan);
         }
+        // Only the last search of a check can claim `holds`, and a worker that never ends has no such claim.
+        if exploration.verdict == Verdict::Holds
+            && !exploration.needs_clock_advance
+            && !self.global.config.has_lasting_workers
+        {
+            exploration.add_leftovers(self.unsimulated_behavior());
+        }
         Ok(())
+    }
+
+    /// Returns the leftover for the known differences from MySQL or MariaDB that any search has met, unless
+    /// the mode accepts them. Each is a plan or a decision of the server that the simulator cannot try.
+    fn unsimulated_behavior(&self) -> Option<Leftover> {
+        let is_innodb = matches!(self.global.db.dialect(), Dialect::MySql | Dialect::MariaDb);
+        let notes = self.difference_notes();
+        if !is_innodb || self.plan_mode != PlanMode::All || notes.is_empty() {
+            return None;
+        }
+        let reason = "a real server can run a statement in a way that the simulator has not tried";
+        let hint = "to accept that risk, pass `--plans warn` or set `plans = \"warn\"`";
+        let leftover = Leftover::new(LeftoverKind::Uncontrolled, reason);
+        Some(leftover.notes(notes).hint(hint))
     }
 
     /// Switches to the plans of a schedule, or back to the default ones.
     pub(crate) fn switch_plans(&mut self, plans: &[PlanChoice]) {
-        if self.plan.is_some() || !plans.is_empty() {
+        if !self.plans.is_empty() || !plans.is_empty() {
             self.global.use_plans(plans);
-            self.plan = plans.first().cloned();
+            self.plans = plans.to_vec();
         }
     }
 
-    /// Runs the exhaustive search with one alternative plan.
+    /// Runs the exhaustive search with one alternative plan. If that search passes although it has met a
+    /// deadlock with several possible victims, it is repeated with each of them.
     fn search_with_plan(
         &mut self,
         plan: &PlanChoice,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        self.switch_plans(std::slice::from_ref(plan));
+        let found = self.search_with(std::slice::from_ref(plan), limits, progress)?;
+        let has_passed = matches!(found.verdict, Verdict::Holds | Verdict::Vacuous(_));
+        let mut further = self.global.db.alternative_plans().into_iter();
+        match further.find(PlanChoice::offers_victims) {
+            Some(victims) if has_passed => {
+                self.search_with(&[plan.clone(), victims], limits, progress)
+            }
+            _ => Ok(found),
+        }
+    }
+
+    /// Runs the exhaustive search with `plans`, and names them in the schedule of its violation.
+    fn search_with(
+        &mut self,
+        plans: &[PlanChoice],
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        self.switch_plans(plans);
         let root = self.global.mark();
         let found = self.in_passes(&mut |run| run.search(limits, progress, false));
         // An error may have ended the search in the middle of a path.
         self.global.undo_to(root);
-        Ok(found?.exploration)
+        let mut found = found?.exploration;
+        if let Verdict::Violated(violation) | Verdict::Review(violation) = &mut found.verdict {
+            violation.schedule.plans = plans.to_vec();
+        }
+        Ok(found)
     }
 }
 
 /// Adds to the `notes` of a pass the deadlocks and the assumptions among those that the search with other
-/// victims has `found`. That search has no delays, which is a limit if the first one `has_delays`.
-fn add_victim_notes(notes: &mut Vec<Note>, mut found: Vec<Note>, has_delays: bool) {
+/// victims has `found`.
+fn add_victim_notes(notes: &mut Vec<Note>, mut found: Vec<Note>) {
     found.retain(|note| {
         matches!(note.kind, NoteKind::Deadlock | NoteKind::Assumption) && !notes.contains(note)
     });
     notes.extend(found);
-    if has_delays {
-        notes.push(Note::assumption(
-            "the victims of a deadlock that need a busier table were searched only without \
-             delays, that is, without pauses of the programs or replies that overtake others",
-        ));
-    }
 }
 
 /// Returns the `incomplete` verdict for an exploration that was stopped while it searched with
