@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::inconclusive::{IncompleteReason, SearchStage};
 use crate::note::Note;
+use crate::program::CLOSING_TIME_MAX;
 use crate::schedule::{Event, Schedule};
 use crate::verdict::{Exploration, Verdict, Violation};
 use crate::{Guarantee, Property};
@@ -66,6 +67,9 @@ pub enum LeftoverKind {
     /// A program failed or canceled a statement because the search had delayed a reply, and that
     /// run was not continued.
     AfterTimeout,
+    /// The search has assumed something about a program that its runs have not tested, for example that all
+    /// copies of the program behave alike.
+    Assumed,
     /// Some pauses of a process were not tried, or the wake-ups of another process during a pause
     /// were skipped.
     Pauses,
@@ -103,6 +107,7 @@ impl LeftoverKind {
             | LeftoverKind::LaterDeadlines
             | LeftoverKind::Timers
             | LeftoverKind::AfterTimeout
+            | LeftoverKind::Assumed
             | LeftoverKind::Pauses
             | LeftoverKind::UnnoticedLoss
             | LeftoverKind::OnlyCopies => StatedIn::Scope,
@@ -167,6 +172,20 @@ impl Leftover {
         let polls = crate::scope::first_polls(count);
         let clause = format!("each worker followed for {polls}");
         Leftover::new(LeftoverKind::LaterWakeups(count), &clause)
+    }
+
+    /// Creates the leftover of a search in which an HTTP server has released a lock only after its response,
+    /// but within [`CLOSING_TIME_MAX`].
+    pub fn late_close() -> Leftover {
+        let time = crate::scope::duration_text(CLOSING_TIME_MAX.as_millis() as u64);
+        let clause = format!("a close within {time} of a response is no leak");
+        Leftover::new(LeftoverKind::Timers, &clause)
+    }
+
+    /// Creates the leftover of a search whose programs have had real random numbers and the real time of day.
+    pub fn real_environment() -> Leftover {
+        let clause = "other random numbers and times of day not explored";
+        Leftover::new(LeftoverKind::Assumed, clause)
     }
 
     /// Creates the leftover of a search in which a run has ended with an unfinished job.

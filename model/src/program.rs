@@ -1,5 +1,7 @@
 //! The settings and the reports of an unmodified program that runs as a process.
 
+use std::time::Duration;
+
 use crate::{Column, QueryResult, Row, Value};
 
 /// The name of the step in which a program reports an event, and of the event that monitors get.
@@ -35,6 +37,11 @@ pub const TIME_GRID: i64 = 10_000;
 /// The clock advances by single microseconds, and programs add round intervals such as 30 seconds.
 /// A timestamp with about this fraction can therefore be recognized as derived from the clock.
 pub const START_FRACTION: i64 = 17_000;
+
+/// The time after an HTTP server's last response in which a close still counts as a part of the request. A later
+/// close is taken for that of a pool, which keeps its idle connections for 10 s or more by default. Until then,
+/// other requests wait for any lock that was left on the connection.
+pub const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Rounds a time of the server down to the [`TIME_GRID`].
 pub fn coarse_time(micros: i64) -> i64 {

@@ -80,8 +80,8 @@ pub struct Scope {
     /// the bounds allow no clock advance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_timeouts: bool,
-    /// The largest number of different random seeds with which any instance of a program was run.
-    /// It is `None` unless some program sends different requests depending on its random numbers.
+    /// The largest number of random seeds among which the search has chosen for any instance of a program.
+    /// It exceeds 1 only if the seed has changed a choice of that program, and is `None` if no program has a seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seeds: Option<u32>,
     /// The addresses of the services that the user has declared irrelevant to the result.

@@ -521,6 +521,7 @@ fn proxy_options<'a>(
     search::SearchOptions {
         orders: options.orders,
         keeps_going: options.keeps_going,
+        tests_assumptions: searched.test.is_none(),
         test: searched.test.as_ref(),
         seed: context.selected.named.seed.unwrap_or(explore.program_seed),
         explain: rowlock_explorer::explain_observed,

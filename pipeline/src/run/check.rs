@@ -284,6 +284,7 @@ impl<'a> Checker<'a> {
                 {
                     notes.extend(withhold_pass(&mut exploration));
                 }
+                limit_to_seeds(&mut exploration);
                 remember_secrets(selected, &exploration);
                 result.accepted = self.config.take_accepted(selected.case, &mut exploration);
                 result.found = exploration.verdict.to_string();
@@ -435,6 +436,17 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
     advice
 }
 
+/// Changes the verdict of a search from `holds` to `no violation` if the seed has changed a choice of a
+/// program, because the few seeds that were tried need not lead to all of its choices. Any violations are kept.
+fn limit_to_seeds(found: &mut Exploration) {
+    if found.scope.seeds > Some(1) && found.verdict_without_violations() == Verdict::Holds {
+        let violations = found.take_violations();
+        let headline = "no violation with the random choices that were tried".to_owned();
+        found.verdict = Verdict::Incomplete(IncompleteReason::NoViolation(headline));
+        found.add_violations(violations);
+    }
+}
+
 /// Registers the secrets in the runs that the report of a case shows and in its setup, so that they are masked
 /// in all output.
 pub(crate) fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
@@ -561,6 +573,17 @@ mod tests {
     use rowlock_model::scope::Scope;
 
     use super::*;
+
+    #[test]
+    fn only_a_program_whose_seed_changes_a_choice_loses_its_proof() {
+        for (seeds, holds) in [(None, true), (Some(1), true), (Some(2), false)] {
+            let mut found = Exploration::new(Verdict::Holds, Scope::default());
+            found.scope.seeds = seeds;
+            limit_to_seeds(&mut found);
+            assert_eq!(found.verdict == Verdict::Holds, holds);
+            assert_eq!(found.verdict.is_clean_sample(), !holds);
+        }
+    }
 
     #[test]
     fn only_a_pass_needs_a_supervisor() {

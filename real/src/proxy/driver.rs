@@ -9,7 +9,8 @@
 //! tokens or timestamps is therefore started in every run that reaches such a value. The exception
 //! is a value that appears only in the standard output, or in a response body after the excerpt
 //! that is compared. In that case the text of the first run is reused, and the search repeats a run
-//! without reuse before it reports a difference in such a text.
+//! without reuse before it reports a difference in such a text. A search that has reused a reaction
+//! also runs the programs once more before it passes, in case they have begun to react differently.
 //!
 //! A scan also reuses the reactions that contain generated values ([`Reuse::Always`]). It verifies
 //! each of its findings in a run without reuse.
@@ -322,6 +323,13 @@ impl Histories {
             all.insert(0, Leftover::new(LeftoverKind::Uncontrolled, &reason));
         }
         all
+    }
+
+    /// Makes each process have a reaction once more before it reuses that reaction.
+    pub(crate) fn forget_witnesses(&mut self) {
+        for node in &mut self.nodes {
+            node.witnesses.clear();
+        }
     }
 
     /// Records something that the search leaves out, which its result will state.
@@ -806,16 +814,16 @@ mod tests {
         node.agreement = Agreement::Confirmed;
         node.witnesses.insert("worker-1".into());
         // The command is empty, so the step fails if the program has to be started.
-        let mut is_reused = |label: &str| {
+        let is_reused = |label: &str, histories: &mut Histories| {
             let program = Program::command(Vec::new(), None);
             let mut driver = ProgramDriver::new(label.into(), program, Some(root));
             let proceed = || std::ops::ControlFlow::Continue(());
-            driver
-                .follow(edge.clone(), &mut histories, &proceed)
-                .is_ok()
+            driver.follow(edge.clone(), histories, &proceed).is_ok()
         };
-        assert!(is_reused("worker-1"));
-        assert!(!is_reused("worker-2"));
+        assert!(is_reused("worker-1", &mut histories));
+        assert!(!is_reused("worker-2", &mut histories));
+        histories.forget_witnesses();
+        assert!(!is_reused("worker-1", &mut histories));
     }
 
     #[test]

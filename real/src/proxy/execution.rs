@@ -169,6 +169,10 @@ pub(crate) struct Policy {
     /// The seed for the random numbers of each process, by its index. A program without a seed has
     /// real randomness and real timers.
     pub(crate) seeds: Vec<u64>,
+    /// Whether an HTTP server that still holds a session-level lock after its last response gets time to release it.
+    pub(crate) awaits_late_close: bool,
+    /// Whether a run on SQLite proves nothing unless each transaction that writes has ended in a step of its own.
+    pub(crate) needs_each_commit: bool,
     /// Whether the programs run with a logger that reports the call stack of each statement.
     pub(crate) logs_stacks: bool,
     /// The candidate fix for a race that this run tries, if any. It rewrites statements on their

@@ -1,10 +1,12 @@
 //! Sends requests to the programs that are HTTP servers, and keeps their responses.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
+use rowlock_model::leftover::Leftover;
+use rowlock_model::program::CLOSING_TIME_MAX;
 use rowlock_model::schedule::Choice;
 use rowlock_oracle::Answer;
 use rowlock_program::{Instance, ServerState};
@@ -15,6 +17,9 @@ use super::driver::Input;
 use super::execution::Execution;
 use super::process::Phase;
 
+/// How often a server that holds a lock after its last response is examined.
+const CLOSING_INTERVAL: Duration = Duration::from_millis(25);
+
 /// The state of a process as an HTTP server. It stays empty for any other process.
 #[derive(Debug, Default)]
 pub(crate) struct Server {
@@ -23,6 +28,8 @@ pub(crate) struct Server {
     /// running.
     pub(crate) is_warm: bool,
     has_sole_request: bool,
+    /// When the server was first found to hold a session-level lock after its last response.
+    holds_lock_since: Option<Instant>,
     pub(crate) responses: Vec<Response>,
     /// Each response in the form in which it is compared with those of other runs. It is converted
     /// at the time when it arrives.
@@ -126,6 +133,35 @@ impl Execution<'_> {
         Ok(has_expired)
     }
 
+    /// Lets a server that has sent its last response run for a moment, if it still holds a session-level lock
+    /// and [`CLOSING_TIME_MAX`] has not passed. Returns whether it did.
+    fn await_late_close(&mut self, process: usize) -> Result<bool, Halt> {
+        if !self.policy.awaits_late_close {
+            return Ok(false);
+        }
+        let mut holds_lock = false;
+        for at in self.connections_of(process) {
+            let connection = &self.connections[at];
+            let is_open = connection.backend.is_some() && !connection.is_orphan;
+            if is_open && connection.is_ready() && connection.is_idle() {
+                holds_lock |= self.database.dbms.held_resource(self, at)?.is_some();
+            }
+        }
+        let since = &mut self.members[process].server.holds_lock_since;
+        if !holds_lock {
+            if since.is_some() {
+                self.histories.leave_out(Leftover::late_close());
+            }
+            return Ok(false);
+        }
+        if since.get_or_insert_with(Instant::now).elapsed() > CLOSING_TIME_MAX {
+            return Ok(false);
+        }
+        self.sleep(CLOSING_INTERVAL)?;
+        self.feed(process, Input::Wait, false)?;
+        Ok(true)
+    }
+
     /// Does the work for an idle HTTP server that needs no decision of the scheduler. It ends the
     /// server's part in the run once all requests are answered, and sends the request of a server
     /// that has only one. Returns whether it has done anything.
@@ -140,7 +176,7 @@ impl Execution<'_> {
             if self.keeps_servers() && self.dismiss_server(process)? {
                 return Ok(true);
             }
-            return self.feed(process, Input::Stop, true);
+            return Ok(self.await_late_close(process)? || self.feed(process, Input::Stop, true)?);
         }
         let may_send = self.policy.tries_order() && !self.holds_requests;
         match self.arrivals(process) {

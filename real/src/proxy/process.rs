@@ -294,9 +294,11 @@ impl Execution<'_> {
                     let is_on_sqlite = self.file.is_some();
                     // On SQLite, no statement passes through the proxy. The check for races needs
                     // to know which statements have matched a row, and a property's query needs an
-                    // attempt to write its tables. Only the logger of call stacks reports those.
+                    // attempt to write its tables. A search needs to know which statements examine
+                    // the whole file. Only the logger of call stacks reports those.
                     let needs_statements = case.guarantees.contains(&Guarantee::NoRace)
-                        || case.queries().next().is_some();
+                        || case.queries().next().is_some()
+                        || self.policy.is_search();
                     if self.policy.logs_stacks || (is_on_sqlite && needs_statements) {
                         program = program.with_stack_logger();
                     }

@@ -59,6 +59,7 @@ use rowlock_oracle::SerialOutcomes;
 use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
+use rowlock_scenarios::scenario::{Test, When};
 
 use self::memory::Samples;
 pub use self::options::{
@@ -157,6 +158,10 @@ impl SearchResult {
         exploration.leftovers.extend(stop);
         let stops_when_idle = !runner.told_idle.is_empty();
         exploration.add_leftovers(stops_when_idle.then(Leftover::idle_stop));
+        let is_unseeded = runner.case.has_programs() && runner.policy.seeds.is_empty();
+        if is_unseeded && results.options.test.is_none() {
+            exploration.add_leftovers([Leftover::real_environment()]);
+        }
         let watch = runner.watch.as_ref();
         let moves = exploration.violations().filter_map(|violation| {
             let moves = SavedMoves::new(results.order_of(violation)?, &runner.policy);
@@ -473,6 +478,8 @@ fn with_runner<T>(
             parses: true,
         },
         wakeups: options.wakeups,
+        awaits_late_close: test.is_none() && case.guarantees.contains(&Guarantee::NoLeak),
+        needs_each_commit: needs_each_commit(case),
         patience: options.limits.program_timeout,
         idle_timeout: Some(options.limits.program_timeout),
         busy_timeout: Some(options.limits.busy_timeout),
@@ -505,6 +512,14 @@ fn with_runner<T>(
         let mut runner = ServerRunner::new(database, case, test, policy, options.interrupt);
         work(&mut runner).map_err(Halt::into_error)
     })
+}
+
+/// Returns whether the result of a case can depend on the state between two transactions of one process,
+/// even if no other process runs there.
+fn needs_each_commit(case: &Case) -> bool {
+    let mut properties = case.properties.iter();
+    case.bounds.crashes > 0
+        || properties.any(|it| it.when != When::AtEnd && matches!(it.test, Test::Sql(_)))
 }
 
 /// Rejects a case on SQLite that needs more than programs and crashes.

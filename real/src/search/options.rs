@@ -48,6 +48,9 @@ pub struct SearchOptions<'a> {
     /// flag, a search continues after a result that is only for review, and stops at the violation
     /// of a property that the user has stated.
     pub keeps_going: bool,
+    /// Whether a search of all orders of programs that finds nothing continues with the runs that it has saved
+    /// by assuming that copies behave alike, and that a program repeats its reactions.
+    pub tests_assumptions: bool,
     /// The recorded rows and results of a test, if the search is part of a scan. The setup of the
     /// case then runs only if it differs from that of the previous search.
     pub test: Option<&'a RecordedTest>,
@@ -77,6 +80,7 @@ impl<'a> SearchOptions<'a> {
             divides_faults: false,
             precedes_episodes: false,
             keeps_going: false,
+            tests_assumptions: false,
             test: None,
             seed: 0,
             interrupt,

@@ -207,6 +207,7 @@ impl Instance {
             watches_events: *watches_events,
             may_freeze: matches!(origin, Origin::Candidate(_)),
             records_go_stacks: environment.is_some() || stack_logger.is_some(),
+            watches_interpreters: matches!(kind, Kind::Command { .. }) && http.is_none(),
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
@@ -633,6 +634,10 @@ impl Instance {
         if self.http.is_none() {
             self.begin_work();
         }
+        // A program that gets a reply has not ended, whatever it has done with its signal handlers.
+        if let Some(supervisor) = self.supervisor() {
+            supervisor.forget_shutdown();
+        }
         self.sockets.send(connection, bytes);
         self.note_input();
     }
@@ -717,9 +722,12 @@ impl Instance {
     /// The interpreter closes them while it destroys its objects, so a message such as PostgreSQL's
     /// `Terminate` on one of them does not show that the program has closed it.
     ///
-    /// The result is empty for any other program.
+    /// Rowlock's [script](crate::python) reports them if the interpreter has loaded it. The supervisor sees them
+    /// too, unless the program has removed the handler for `SIGINT`. The result is empty for any other program.
     pub fn open_at_exit(&self) -> Vec<ConnectionId> {
-        let ports = self.process.events.ports_open_at_exit();
+        let seen = self.supervisor().into_iter();
+        let seen = seen.flat_map(|supervisor| supervisor.usage().ports_at_shutdown);
+        let ports = self.process.events.ports_open_at_exit().chain(seen);
         Vec::from_iter(ports.filter_map(|port| self.sockets.connection_from(port)))
     }
 

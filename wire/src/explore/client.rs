@@ -136,7 +136,8 @@ impl ExternalProgram for SharedRecording {
 
     fn seeds(&self) -> Option<u32> {
         let recording = self.recording.borrow();
-        let is_seeded = recording.depends_on_seed();
+        // Seeds that have agreed do not show that no other seed takes a rare branch.
+        let is_seeded = recording.has_virtual_time();
         is_seeded.then(|| recording.seeds.most_options().unwrap_or(1) as u32)
     }
 

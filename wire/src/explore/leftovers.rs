@@ -7,7 +7,6 @@ use rowlock_program::{START_UP_ADVICE, driver};
 
 use super::recording::{Recording, responses};
 use super::run::Behavior;
-use super::run::deferred::CLOSING_TIME_MAX;
 use super::waiting::may_be_late;
 
 /// Returns everything that the searches with this recording have left out. The likeliest cause of
@@ -28,6 +27,7 @@ pub(super) fn collect(recording: &Recording, may_fail: bool) -> Vec<Leftover> {
         let clause = "ended sessions noticed only at their next use";
         all.push(Leftover::new(LeftoverKind::UnnoticedLoss, clause));
     }
+    all.extend((!recording.has_virtual_time()).then(Leftover::real_environment));
     if recording.has_step_of_copies {
         let clause = "some steps seen only in forked programs";
         all.push(Leftover::new(LeftoverKind::OnlyCopies, clause));
@@ -51,10 +51,7 @@ fn unfollowed_timers(recording: &Recording) -> Vec<Leftover> {
         all.push(clause("no repetitions of periodic tasks").notes([note]));
     }
     if any(|behavior| behavior.closes_after_response) {
-        let time = duration_text(CLOSING_TIME_MAX as u64 / 1_000);
-        all.push(clause(&format!(
-            "a close within {time} of a response is no leak"
-        )));
+        all.push(Leftover::late_close());
     }
     if any(|behavior| behavior.leaves_timer) {
         let horizon = driver::horizon(recording.limits.max_delay);

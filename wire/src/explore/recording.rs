@@ -293,8 +293,6 @@ pub(super) struct Recording {
     /// seed of one of them. The search must then be repeated with separate histories for each
     /// instance.
     pub(super) is_sharing_refuted: Cell<bool>,
-    /// Whether [`compare_further_instances`](Self::compare_further_instances) has repeated a history.
-    has_compared_instances: bool,
     /// A copy of the simulated server in the initial state of the search, if the program shuts down
     /// on the idle signal. It answers new statements when Rowlock checks whether the program has
     /// stopped too early.
@@ -352,7 +350,6 @@ impl Recording {
             seeds: ProgramSeeds::default(),
             companion: 0,
             is_sharing_refuted: Cell::new(false),
-            has_compared_instances: false,
             server: None,
         }
     }

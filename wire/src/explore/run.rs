@@ -4,7 +4,7 @@
 //! then does not depend on how fast Rowlock or the program runs.
 
 mod backend;
-pub(super) mod deferred;
+mod deferred;
 mod live;
 mod timers;
 

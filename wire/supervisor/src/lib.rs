@@ -91,6 +91,8 @@ pub struct Config {
     /// Whether to record the stack from which a Go process writes to a socket, for
     /// [`Supervisor::go_stack`]. This has no effect unless another setting needs a supervisor.
     pub records_go_stacks: bool,
+    /// Whether to record [`Usage::ports_at_shutdown`]. This has no effect unless another setting needs a supervisor.
+    pub watches_interpreters: bool,
 }
 
 impl Config {
@@ -336,6 +338,9 @@ pub struct Usage {
     pub refusals: u64,
     /// Whether a process other than the program's first has written an event. This needs [`Config::watches_events`].
     pub has_child_event: bool,
+    /// The local TCP ports that a Python interpreter had open when it began to shut down. This needs
+    /// [`Config::watches_interpreters`].
+    pub ports_at_shutdown: Vec<u16>,
 }
 
 /// What remains of the changes that a program has made to a file.

@@ -217,6 +217,10 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn forget_shutdown(&self) {
+        match self.0 {}
+    }
+
     pub fn release_children(&self) {
         match self.0 {}
     }

@@ -19,7 +19,8 @@
 //!
 //! Locks carry no SQL. The stack loggers of Python and Node.js supply the statements for reports.
 //! They also tell the judge which tables a program has tried to write, and whether a write has
-//! matched a row. The orders that are searched do not depend on these logs.
+//! matched a row. The search needs them only to recognize a statement that examines the whole file,
+//! such as `PRAGMA data_version`.
 
 mod changes;
 mod copy;
@@ -47,7 +48,7 @@ use rowlock_program::{Files, Instance, Program, SqliteStatement};
 pub(crate) use self::changes::TableChange;
 pub(crate) use self::copy::{DatabaseCopy, remove_database, unless_missing};
 pub(crate) use self::events::may_commit;
-use self::schema::Schema;
+use self::schema::{Schema, examines_file};
 use super::dbms::sqlite::{Sqlite, unusable};
 use super::driver::Input;
 use super::execution::Execution;
@@ -263,12 +264,18 @@ impl<'a> FileRun<'a> {
 }
 
 /// Returns the reason why a search without a violation must be reported as incomplete, if Rowlock
-/// could not control the order of some transactions on SQLite.
-fn uncontrolled_use(file_use: &FileUse) -> Option<String> {
+/// could not control the order of some transactions on SQLite. For `needs_each_commit`, see [`Policy`](super::execution::Policy).
+fn uncontrolled_use(file_use: &FileUse, needs_each_commit: bool) -> Option<String> {
     if file_use.has_unknown_locking {
         let reason = "the program does not lock its SQLite file in the standard way, so Rowlock \
                       cannot control the order of its transactions; use SQLite's default file \
                       locking";
+        return Some(reason.to_owned());
+    }
+    if file_use.has_kept_write_lock && needs_each_commit {
+        let reason = "a connection keeps its SQLite file locked after writing to it, so Rowlock \
+                      cannot check a property or inject a crash between its transactions; remove \
+                      `PRAGMA locking_mode = EXCLUSIVE` for the check";
         return Some(reason.to_owned());
     }
     let other = file_use.other_databases.first()?.display();
@@ -388,7 +395,8 @@ impl Execution<'_> {
         if let Some(level) = accesses.needed_level {
             return Err(Halt::Retry(Retry::RefusedLock(level)));
         }
-        if let Some(reason) = uncontrolled_use(&scheduled.scheduler().file_use) {
+        let needs_each_commit = self.policy.needs_each_commit;
+        if let Some(reason) = uncontrolled_use(&scheduled.scheduler().file_use, needs_each_commit) {
             let leftover = Leftover::new(LeftoverKind::Uncontrolled, &reason);
             self.histories.leave_out(leftover);
         }
@@ -405,6 +413,13 @@ impl Execution<'_> {
                 step.accesses = std::mem::take(&mut accesses);
             }
             self.compare_copies(&mut step)?;
+            let is_unknown_read =
+                step.tables.is_some() && step.statements.is_empty() && !step.accesses.has_written;
+            if is_unknown_read && self.policy.is_search() {
+                let clause = "reads reordered only with writes to their tables";
+                self.histories
+                    .leave_out(Leftover::new(LeftoverKind::Assumed, clause));
+            }
             self.activity.has_sent_write |= step.accesses.has_write_locked;
             self.activity.has_read_clock |= step.accesses.has_read_clock;
             self.activity.may_have_written |= !step.changes.is_empty();
@@ -433,6 +448,7 @@ impl Execution<'_> {
             .accesses
             .pages
             .as_ref()
+            .filter(|_| !step.statements.iter().any(|it| examines_file(&it.sql)))
             .map(|pages| schema.tables(pages));
         if step.accesses.has_written {
             step.changes = self.read_changes()?;

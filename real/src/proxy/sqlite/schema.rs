@@ -6,10 +6,30 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rowlock_model::Row;
+use rowlock_model::sql_text::{Statement, Token, fold};
+use rowlock_model::{Dialect, Row};
 
 use crate::halt::Halt;
 use crate::proxy::execution::Execution;
+
+/// The pragmas whose results can change with a write to any table, although they read no page of that table.
+const FILE_PRAGMAS: [&str; 3] = ["data_version", "freelist_count", "page_count"];
+
+/// Returns whether `sql` runs one of [`FILE_PRAGMAS`], as a statement or as a table-valued function.
+pub(super) fn examines_file(sql: &str) -> bool {
+    Statement::batch(sql, Dialect::Sqlite).any(|statement| {
+        let prefix = if statement.is(0, &["pragma"]) {
+            ""
+        } else {
+            "pragma_"
+        };
+        let mut names = statement.tokens().iter().filter_map(Token::name).map(fold);
+        names.any(|name| {
+            let pragma = name.strip_prefix(prefix);
+            pragma.is_some_and(|pragma| FILE_PRAGMAS.contains(&pragma))
+        })
+    })
+}
 
 /// The parts of a SQLite database that a connection can read without accessing any table: the
 /// schema table and the file header.
@@ -43,5 +63,23 @@ impl Schema {
     pub(super) fn tables(&self, pages: &BTreeSet<u32>) -> BTreeSet<Arc<str>> {
         let used = self.roots.iter().filter(|(page, _)| pages.contains(page));
         used.map(|(_, table)| Arc::clone(table)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_some_pragmas_examine_the_whole_file() {
+        for (sql, expected) in [
+            ("PRAGMA data_version", true),
+            ("SELECT 1; pragma main.\"Page_Count\"", true),
+            ("SELECT * FROM pragma_freelist_count()", true),
+            ("PRAGMA foreign_keys = ON", false),
+            ("SELECT page_count FROM book", false),
+        ] {
+            assert_eq!(examines_file(sql), expected, "{sql}");
+        }
     }
 }

@@ -40,6 +40,10 @@ pub(crate) trait Runner {
     /// missing table. For some reasons, the code that noticed the problem has already done so.
     fn remedy(&mut self, reason: Retry) -> Result<(), Halt>;
 
+    /// Makes each process run its program again before it reuses any reaction of an earlier run. That run
+    /// fails with [`Retry::VaryingReaction`] if the program now reacts differently.
+    fn recheck_reactions(&mut self);
+
     /// Returns the tables that a statement can access, if the catalog is known.
     fn reach(&self, sql: &str) -> Option<Reach>;
 

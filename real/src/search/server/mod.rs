@@ -329,6 +329,10 @@ impl Runner for ServerRunner<'_> {
         Ok(())
     }
 
+    fn recheck_reactions(&mut self) {
+        self.histories.forget_witnesses();
+    }
+
     fn reach(&self, sql: &str) -> Option<Reach> {
         self.database.reach(sql)
     }

@@ -7,6 +7,9 @@
 //! The comparison with the serial runs ignores generated values, so a case without a stated
 //! property does not need the additional runs. Its serial runs show whether the copies send other
 //! kinds of statements, as they may if they choose a role by their names.
+//!
+//! None of this proves that copies are alike, since a copy may differ only in a run in which it goes
+//! first. It decides which orders can wait until the search [exchanges](Copies::exchange) the copies.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -21,6 +24,7 @@ pub(super) struct Copies {
     /// The group of each process.
     groups: Vec<usize>,
     compares_statements: bool,
+    is_exchanged: bool,
     /// Maps a group and a statement, with its arguments, to the processes of that group that have
     /// sent the statement in any run.
     senders: HashMap<(usize, Statement), BTreeSet<usize>>,
@@ -44,6 +48,7 @@ impl Copies {
         Copies {
             groups: Vec::from_iter((0..count).map(|at| first(at).unwrap_or(at))),
             compares_statements: !case.properties.is_empty(),
+            is_exchanged: false,
             senders: HashMap::new(),
             unshared_counts: vec![0; count],
             with_roles: BTreeSet::new(),
@@ -92,6 +97,15 @@ impl Copies {
     pub(super) fn are_interchangeable(&self, first: usize, second: usize) -> bool {
         let group = self.groups[first];
         let has_roles = self.with_roles.iter().any(|at| self.groups[*at] == group);
-        group == self.groups[second] && self.unshared_counts[group] == 0 && !has_roles
+        let are_alike = self.unshared_counts[group] == 0 && !has_roles && !self.is_exchanged;
+        group == self.groups[second] && are_alike
+    }
+
+    /// Makes no two processes interchangeable from now on. Returns whether any were.
+    pub(super) fn exchange(&mut self) -> bool {
+        let has_twin = |at: usize| (0..at).any(|other| self.are_interchangeable(other, at));
+        let had_twins = (0..self.groups.len()).any(has_twin);
+        self.is_exchanged = true;
+        had_twins
     }
 }

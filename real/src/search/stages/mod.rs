@@ -85,7 +85,7 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
         }
         while let Some(mut found) = results
             .search
-            .next_counterexamples(runner, &mut results.serial)?
+            .next_without_assumptions(runner, &mut results.serial)?
         {
             let mut last = found.pop_if(|last| options.stops_at(last.finding()));
             let has_new = add_findings(runner, results, found)?;

@@ -16,6 +16,7 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::schedule::Event;
 use rowlock_model::verdict::{Counts, Verdict};
+use rowlock_model::work;
 use rowlock_oracle::{Judgment, PropertyFacts, SearchFacts, vacuity};
 use rowlock_scenarios::scenario::{Body, When};
 
@@ -44,6 +45,19 @@ const MAX_FRUITLESS_RUNS: u32 = 50;
 /// How many times a search may start again because application servers that keep running have
 /// behaved differently while warming up. See [`Retry::WarmUp`].
 const MAX_WARM_UPS: u32 = 3;
+
+/// The number of runs that the tests of a search's assumptions leave room for in the budget, at least.
+const RESERVED_RUNS: u64 = 3;
+
+/// How far a search has come with the orders that only exchange the copies of a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exchange {
+    NotBegun,
+    /// These orders are being run, and must leave this many steps of the budget to the later stages.
+    Running(u64),
+    Complete,
+    OutOfSteps,
+}
 
 /// The state of the search over concurrent orders: what the runs so far have shown, and which
 /// orders remain to be run.
@@ -74,6 +88,11 @@ pub(crate) struct Search<'a> {
     run_leftovers: Vec<Leftover>,
     /// The leftover of the first run that has left a job unfinished without a fault.
     unfinished_job: Option<Leftover>,
+    exchange: Exchange,
+    /// Whether a run has reused a reaction of a program since the programs were last checked for that.
+    has_reused: bool,
+    /// The most steps of the budget that one run has taken.
+    longest_run: u64,
 }
 
 impl<'a> Search<'a> {
@@ -95,6 +114,9 @@ impl<'a> Search<'a> {
             warm_ups: 0,
             run_leftovers: Vec::new(),
             unfinished_job: None,
+            exchange: Exchange::NotBegun,
+            has_reused: false,
+            longest_run: 0,
         }
     }
 
@@ -141,6 +163,64 @@ impl<'a> Search<'a> {
                 return Ok(Some(found));
             }
         }
+    }
+
+    /// Like [`next_counterexamples`](Self::next_counterexamples), but then also makes the runs that [test the
+    /// assumptions](SearchOptions::tests_assumptions) of the search.
+    pub(super) fn next_without_assumptions(
+        &mut self,
+        runner: &mut dyn Runner,
+        serial: &mut SerialRuns,
+    ) -> Result<Option<Vec<Counterexample>>, Halt> {
+        let found = self.next_counterexamples(runner, serial)?;
+        let options = self.options;
+        let has_assumptions = options.tests_assumptions
+            && options.case.has_programs()
+            && options.orders == Orders::All
+            && options.wakeups.is_none();
+        if found.is_some() || !has_assumptions || self.parts.current().is_some() {
+            return Ok(found);
+        }
+        while let Some(prefix) = self.next_exchange()? {
+            self.fruitless_runs += 1;
+            let found = self.run(runner, serial, Prefix::Exact(&prefix))?;
+            if !found.is_empty() {
+                return Ok(Some(found));
+            }
+        }
+        if !self.has_reused || !self.is_sound() || work::left() < self.least_reserve() {
+            return Ok(None);
+        }
+        runner.recheck_reactions();
+        let found = self.run(runner, serial, Prefix::Exact(&[]))?;
+        self.has_reused = false;
+        Ok((!found.is_empty()).then_some(found))
+    }
+
+    fn least_reserve(&self) -> u64 {
+        self.longest_run.saturating_mul(RESERVED_RUNS)
+    }
+
+    /// Returns the start of an order that was skipped because it only exchanges the copies of a program. These
+    /// orders get half of the steps that the others have left.
+    fn next_exchange(&mut self) -> Result<Option<Order>, Halt> {
+        if !self.is_sound() {
+            return Ok(None);
+        }
+        if self.exchange == Exchange::NotBegun && self.unfolding.exchange_copies() {
+            self.exchange = Exchange::Running(work::left() / 2);
+        }
+        let Exchange::Running(reserved) = self.exchange else {
+            return Ok(None);
+        };
+        let prefix = self.next_prefix()?;
+        if prefix.is_none() {
+            self.exchange = Exchange::Complete;
+        } else if work::left() < reserved.max(self.least_reserve()) {
+            self.exchange = Exchange::OutOfSteps;
+            return Ok(None);
+        }
+        Ok(prefix)
     }
 
     fn end_part(&mut self, is_complete: bool) {
@@ -256,7 +336,9 @@ impl<'a> Search<'a> {
         };
         runner.check_time_slice()?;
         self.counts.executions += 1;
+        let spent = work::spent();
         let run = retry(runner, Discarded::Run, |runner| runner.run(&plan));
+        self.longest_run = self.longest_run.max(work::spent() - spent);
         (options.on_run)(&self.counts);
         let mut run = run?;
         // Judging the run can add a gap too.
@@ -280,6 +362,7 @@ impl<'a> Search<'a> {
         self.counts.statements += sent.count() as u64;
         self.counts.transitions += run.path.steps.len() as u64;
         self.counts.waits += run.waits;
+        self.has_reused |= run.has_reused;
         self.parts.add_run(&run);
         self.unfolding.copies.add_run(&run);
         self.activity.merge(run.activity);
@@ -387,6 +470,10 @@ impl<'a> Search<'a> {
         let mut all = self.run_leftovers.clone();
         all.extend(self.unfinished_job.clone());
         all.extend(gap.map(|gap| gap.at(runs)));
+        if self.exchange == Exchange::OutOfSteps {
+            let clause = "copies exchanged in only some orders";
+            all.push(Leftover::new(LeftoverKind::Assumed, clause));
+        }
         all
     }
 

@@ -141,6 +141,13 @@ impl Unfolding {
         }
     }
 
+    /// Adds the orders that only exchange the copies of a program to those that must be run. Returns whether any
+    /// such orders were being skipped.
+    pub(super) fn exchange_copies(&mut self) -> bool {
+        self.model.finished.clear();
+        self.copies.exchange()
+    }
+
     pub(super) fn event_count(&self) -> u64 {
         self.model.events.len() as u64
     }

@@ -40,6 +40,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         only_an_immediate_transaction_protects_a_claim,
         a_file_that_the_program_names_is_replaced_and_never_changed,
         transactions_that_are_not_scheduled_never_pass,
+        a_state_between_transactions_in_exclusive_mode_is_not_passed_over,
     ];
     let others = in_both_modes![
         the_connections_of_one_process_race,
@@ -441,6 +442,16 @@ fn transactions_that_are_not_scheduled_never_pass(journal: &str) {
         &[other_locks; 2],
         &["Incomplete", "in the standard way"],
     );
+}
+
+fn a_state_between_transactions_in_exclusive_mode_is_not_passed_over(journal: &str) {
+    let script = "PRAGMA locking_mode = EXCLUSIVE | UPDATE t SET n = 2 | UPDATE t SET n = 0";
+    let keys = format!("{NEVER_TWICE}\nallow_no_contention = true");
+    let incomplete = &["Incomplete", "locking_mode = EXCLUSIVE"];
+    expect(journal, &keys, &[script], incomplete);
+    let released = format!("{script} | PRAGMA locking_mode = NORMAL | UPDATE t SET n = 1");
+    expect(journal, &keys, &[&released], incomplete);
+    expect(journal, &keys.replace("never", "at_end"), &[script], HOLDS);
 }
 
 fn the_first_switch_to_wal_mode_is_not_raced() {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rowlock_engine::protocol::ClientReply;
 
 use super::{Input, NodeId, Recording, Sharing, Step, check_repetition};
-use crate::explore::run::{Behavior, Run};
+use crate::explore::run::{Behavior, Run, Waking};
 use crate::explore::stop::{ProgramLimits, Stop};
 use crate::explore::tokens::Tokens;
 
@@ -125,17 +125,20 @@ impl Recording {
         Ok([advance(0)?, advance(1)?])
     }
 
-    /// Repeats the history that ends at `node` once for each instance after the second, if it is the first
-    /// complete one that applies to all instances. Its own pair has had only two names, and a program may
-    /// choose its role by its name. No later pair need follow, since all instances may get the same replies.
+    /// Repeats the history that ends at `node` for each instance whose name its pair has not had, if the history
+    /// is complete and applies to all instances. A program may choose its role by its name, in any of its branches.
     pub(super) fn compare_further_instances(&mut self, node: NodeId) {
-        let has_exited = self.step(node).is_some_and(|it| it.behavior.exit.is_some());
+        let is_complete = self.step(node).is_some_and(|step| {
+            step.behavior.exit.is_some()
+                || matches!(step.behavior.waking, Waking::Never | Waking::Unknown)
+        });
         let is_shared = self.nodes[node].sharing == Sharing::All && self.seeds.may_repeat;
-        if !has_exited || !is_shared || std::mem::replace(&mut self.has_compared_instances, true) {
+        if !is_complete || !is_shared || self.is_sharing_refuted.get() {
             return;
         }
         let path = self.path_to(node).split_off(1);
-        for number in 3..=self.seeds.count as u64 {
+        let compared = self.seeds.instance(self.nodes[node].companion);
+        for number in (2..=self.seeds.count as u64).filter(|number| *number != compared) {
             self.runs += 1;
             let run = self.start(0, self.nodes[path[0]].time, Sharing::Seeded(number));
             let result = run.and_then(|mut run| {
@@ -146,9 +149,11 @@ impl Recording {
                     check_repetition(&mut run, &behavior, self.recorded(*id))
                 })
             });
-            if matches!(result, Err(Stop::Differs(..))) {
-                self.is_sharing_refuted.set(true);
-                return;
+            match result {
+                Ok(()) => {}
+                Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return self.cut_off(&stop),
+                // A hang is a difference too. The search with separate histories reports it.
+                Err(_) => return self.is_sharing_refuted.set(true),
             }
         }
     }

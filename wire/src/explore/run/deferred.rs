@@ -8,11 +8,12 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rowlock_engine::protocol::ClientRequest;
+use rowlock_model::program::CLOSING_TIME_MAX;
 use rowlock_program::Exit;
 
 use super::{Behavior, Run, Waking};
 use crate::explore::stop::{ProgramLimits, Stop};
-use crate::explore::tokens::{SECOND, Tokens};
+use crate::explore::tokens::Tokens;
 
 /// The reactions of a server to its timers since its last response.
 #[derive(Default)]
@@ -28,11 +29,6 @@ pub(super) struct Deferred {
 /// The number of timers with new work after which a server that has sent its last response is
 /// stopped anyway.
 const ROUNDS_MAX: usize = 16;
-
-/// The time after a server's last response in which a close still counts as a part of the request, in
-/// microseconds. A later close is taken for that of a pool, which keeps its idle connections for 10 s
-/// or more by default. Until then, other requests wait for any lock that was left on the connection.
-pub(in crate::explore) const CLOSING_TIME_MAX: i64 = SECOND;
 
 impl Run {
     /// Returns whether the program is a server that has responded and has no statement outstanding.
@@ -64,7 +60,7 @@ impl Run {
         let work = loop {
             let mut next = self.expire_timers(limits)?;
             slept += next.waking.micros();
-            if slept <= CLOSING_TIME_MAX {
+            if slept <= CLOSING_TIME_MAX.as_micros() as i64 {
                 closed_by_request.extend(&next.closed);
             }
             closed.append(&mut next.closed);

@@ -51,22 +51,48 @@ fn sockets_of(pid: Pid) -> Option<BTreeSet<String>> {
     (!links.is_empty()).then(|| links.iter().filter_map(inode).collect())
 }
 
+/// A line of `/proc/net/tcp`.
+struct TcpSocket {
+    port: u16,
+    is_listening: bool,
+    inode: String,
+}
+
+fn tcp_sockets() -> Vec<TcpSocket> {
+    let parse = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
+            return None;
+        };
+        Some(TcpSocket {
+            port: u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?,
+            is_listening: state == TCP_LISTEN,
+            inode: inode.to_owned(),
+        })
+    };
+    let tables = ["tcp", "tcp6"].map(|name| read(format!("/proc/net/{name}")));
+    let lines = tables.iter().flat_map(|table| table.lines());
+    lines.filter_map(parse).collect()
+}
+
+/// Returns the local ports of the TCP sockets of a process.
+pub(super) fn tcp_ports_of(pid: Pid) -> Vec<u16> {
+    let own = sockets_of(pid).unwrap_or_default();
+    if own.is_empty() {
+        return Vec::new();
+    }
+    let mut sockets = tcp_sockets();
+    sockets.retain(|socket| own.contains(&socket.inode));
+    sockets.iter().map(|socket| socket.port).collect()
+}
+
 /// Returns whether `processes` listen on a TCP port, and no other process does.
 pub(super) fn own_port(processes: &[Pid], port: u16) -> bool {
-    let tables = ["tcp", "tcp6"].map(|name| read(format!("/proc/net/{name}")));
-    let suffix = format!(":{port:04X}");
-    let mut inodes = Vec::new();
-    for line in tables.iter().flat_map(|table| table.lines()) {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        if let [_, local, _, TCP_LISTEN, _, _, _, _, _, inode, ..] = fields[..]
-            && local.ends_with(&suffix)
-        {
-            inodes.push(inode);
-        }
-    }
+    let mut listeners = tcp_sockets();
+    listeners.retain(|socket| socket.is_listening && socket.port == port);
     let own = processes.iter().filter_map(|pid| sockets_of(*pid));
     let own: BTreeSet<String> = own.flatten().collect();
-    !inodes.is_empty() && inodes.iter().all(|inode| own.contains(*inode))
+    !listeners.is_empty() && listeners.iter().all(|socket| own.contains(&socket.inode))
 }
 
 /// Returns the path under which this process finds the file that `pid` calls `path`.

@@ -37,6 +37,7 @@ mod filter;
 mod go_stacks;
 mod identity;
 mod injection;
+mod interpreter;
 mod ipc;
 mod journal;
 mod layout;
@@ -404,6 +405,11 @@ impl Supervisor {
     /// after this call.
     pub fn begin_work(&self) {
         lock(&self.state).is_working = true;
+    }
+
+    /// Clears [`Usage::ports_at_shutdown`], because the program is still at work.
+    pub fn forget_shutdown(&self) {
+        lock(&self.state).usage.ports_at_shutdown.clear();
     }
 
     /// Stops tracing the child processes that the program's first process creates from now on, so

@@ -86,6 +86,14 @@ fn page_number(call: &Call, part: Part) -> Option<u32> {
     }
 }
 
+/// Returns whether a write to a rollback journal is that of its first header, which fills a sector. The later
+/// updates of that header are shorter.
+fn writes_journal_header(call: &Call) -> bool {
+    const SMALLEST_SECTOR: u64 = 32;
+    let [_, _, length, offset, ..] = call.args;
+    call.number == libc::SYS_pwrite64 && offset == 0 && length >= SMALLEST_SECTOR
+}
+
 /// Returns the header of the `-shm` file that a call locks. It consists of zeros while the file is new.
 fn index_header(call: &Call) -> IndexHeader {
     let mut header = [0; _];
@@ -171,6 +179,10 @@ impl State {
             }
             libc::SYS_write | libc::SYS_writev | libc::SYS_pwrite64 => match *part {
                 Some(part @ (Part::Database | Part::Log)) => Operation::Write(part),
+                Some(Part::Journal) if writes_journal_header(call) => {
+                    file.scheduler().begin_journal(caller.program);
+                    return Ok(None);
+                }
                 None if self.writes_event(call) => Operation::Effect,
                 _ => return Ok(None),
             },

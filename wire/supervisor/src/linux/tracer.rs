@@ -25,6 +25,7 @@ use super::files::{self, FileLog};
 use super::go_stacks::GoStacks;
 use super::identity::TAKES_PID;
 use super::injection::run_to_exit;
+use super::interpreter::is_python;
 use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
@@ -160,6 +161,9 @@ pub(super) struct Thread {
     pub(super) scratch: Option<u64>,
     /// The address of the clock page, if this thread has loaded the program of its process.
     pub(super) clock_page: Option<u64>,
+    /// Whether this thread has loaded Python, and the supervisor is to [watch](Config::watches_interpreters) for its
+    /// shutdown. A forked child is not watched, because it has copies of connections that its parent may still close.
+    pub(super) is_interpreter: bool,
     pub(super) scheduling: Scheduling,
 }
 
@@ -341,6 +345,7 @@ impl State {
             timer_pipe: None,
             scratch: None,
             clock_page: None,
+            is_interpreter: false,
             scheduling: Scheduling::Free,
         };
         self.threads.insert(tid, thread);
@@ -465,6 +470,7 @@ impl State {
         self.thread(tid).pending = None;
         self.thread(tid).scratch = None;
         self.thread(tid).clock_page = None;
+        self.thread(tid).is_interpreter = self.config.watches_interpreters && is_python(tid);
         self.thread(tid).scheduling = Scheduling::Free;
         if self.config.environment.is_some() || self.config.has_virtual_timers {
             self.patch_auxiliary_vector(tid)?;
@@ -579,6 +585,7 @@ impl State {
             libc::SYS_timer_create => create_timer(call),
             libc::SYS_timer_settime => Ok(Answer::Return(0)),
             libc::SYS_timerfd_create => self.create_timerfd(call),
+            libc::SYS_rt_sigaction => Ok(self.note_interrupt_action(call)),
             libc::SYS_getrandom => self.fill_random(call.tid, call.args[0], call.args[1]),
             libc::SYS_read => self.read_device(call),
             libc::SYS_getpid => Ok(Answer::Return(self.virtual_pid(process.as_raw().into()))),

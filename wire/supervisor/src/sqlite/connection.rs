@@ -92,6 +92,9 @@ pub(super) struct Connection {
     pub(super) stops_before_end: bool,
     /// Whether the connection has written pages since it last got the write lock.
     pub(super) has_written: bool,
+    /// Whether the connection has written under the exclusive lock of the database file, and has not changed that
+    /// lock back to a shared one. In the normal locking mode, every commit and rollback ends with that change.
+    pub(super) is_committing: bool,
     /// Whether the connection is to be stopped as soon as it no longer [blocks commits](Self::blocks_commits).
     pub(super) stops_after_end: bool,
     pub(super) attempts: Option<Attempts>,
@@ -210,6 +213,7 @@ impl Connection {
             self.expected_marks = self.expected_marks.saturating_sub(1);
             self.snapshot = header;
         }
+        self.is_committing &= !request.is(Mode::Shared, SHARED);
         if role == Role::Write {
             self.expected_marks = 0;
             self.has_written = false;

@@ -228,6 +228,9 @@ pub struct FileUse {
     /// Whether the scheduled database has been written without SQLite's usual locks, or has been
     /// locked in another way, such as with `flock`.
     pub has_unknown_locking: bool,
+    /// Whether a connection has kept the exclusive lock of the database file after a write, as it does with
+    /// `locking_mode = EXCLUSIVE`. No lock operation then shows where its transactions end.
+    pub has_kept_write_lock: bool,
     /// The other SQLite databases that have been locked. Their transactions are not scheduled.
     pub other_databases: BTreeSet<PathBuf>,
 }

@@ -284,6 +284,8 @@ impl LockScheduler {
         self.accesses.has_written |= self.is_dirty && has_changed;
         self.is_dirty &= !writers.is_empty();
         self.writers = writers;
+        self.file_use.has_kept_write_lock |= (0..self.connections.len())
+            .any(|at| self.connections[at].is_committing && !self.is_stopped(at));
         self.accesses.pages = self.used_pages();
         self.used.clear();
         std::mem::take(&mut self.accesses)
@@ -314,6 +316,20 @@ impl LockScheduler {
                 connection.pages.insert(page);
             }
         }
+    }
+
+    /// Notes that a program writes the header of a new rollback journal, and so begins a transaction that writes.
+    pub(crate) fn begin_journal(&mut self, program: usize) {
+        let mut connections = self.connections.iter();
+        self.file_use.has_kept_write_lock |=
+            connections.any(|connection| connection.program == program && connection.is_committing);
+    }
+
+    /// Returns whether a thread is stopped within a call of SQLite on the connection `at`.
+    fn is_stopped(&self, at: usize) -> bool {
+        let program = self.programs.get(&self.connections[at].program);
+        let mut stopped = program.iter().flat_map(|program| program.stopped.values());
+        stopped.any(|stopped| stopped.connection == Some(at))
     }
 
     fn mark_used(&mut self, at: usize) {
@@ -695,7 +711,12 @@ impl LockScheduler {
         if !is_checkpoint {
             if let Some(at) = writer {
                 self.mark_used(at);
-                self.connections[at].has_written = true;
+                let connection = &mut self.connections[at];
+                let is_exclusive = connection.locks.exclusive & SHARED != 0;
+                connection.has_written = true;
+                connection.is_committing |= is_exclusive;
+                // In the normal locking mode, a write to the log needs only the lock in the `-shm` file.
+                self.file_use.has_kept_write_lock |= is_exclusive && part == Part::Log;
             }
             self.file_use.has_unknown_locking |= writer.is_none();
             self.accesses.has_written = true;

@@ -87,6 +87,12 @@ impl Programs {
 
     /// Runs a whole transaction that writes.
     fn write(&mut self, program: usize) {
+        self.write_and_keep_lock(program);
+        self.grant(program, &[(Mode::Shared, SHARED)]);
+        self.end(program);
+    }
+
+    fn write_and_keep_lock(&mut self, program: usize) {
         self.begin(program);
         self.grant(
             program,
@@ -96,7 +102,6 @@ impl Programs {
             self.call(program, Operation::Write(Part::Database)),
             Decision::Execute
         );
-        self.end(program);
     }
 
     /// Returns two programs. The first holds the write lock, and the second has just been denied
@@ -270,4 +275,22 @@ fn a_write_without_a_lock_is_noted() {
     assert!(!programs.scheduler.file_use.has_unknown_locking);
     programs.call(0, Operation::Write(Part::Database));
     assert!(programs.scheduler.file_use.has_unknown_locking);
+}
+
+#[test]
+fn a_lock_that_outlasts_a_commit_is_noted() {
+    let is_noted = |rest: fn(&mut Programs)| {
+        let mut programs = Programs::new(StopLevel::Transactions);
+        programs.write_and_keep_lock(0);
+        rest(&mut programs);
+        programs.scheduler.take_accesses();
+        programs.scheduler.file_use.has_kept_write_lock
+    };
+    assert!(!is_noted(|it| it.grant(0, &[(Mode::Shared, SHARED)])));
+    assert!(is_noted(|_| {}));
+    assert!(is_noted(|it| it.end(0)));
+    assert!(is_noted(|it| {
+        it.scheduler.begin_journal(0);
+        it.grant(0, &[(Mode::Shared, SHARED)]);
+    }));
 }

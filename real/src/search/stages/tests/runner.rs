@@ -399,6 +399,8 @@ impl Runner for ModelRunner {
         self.begin(Call::Remedy).map(drop)
     }
 
+    fn recheck_reactions(&mut self) {}
+
     fn reach(&self, sql: &str) -> Option<Reach> {
         let mut operations = self.programs.iter().flatten();
         let sender = operations.find(|operation| operation.sql().as_deref() == Some(sql))?;

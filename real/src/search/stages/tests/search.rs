@@ -554,3 +554,37 @@ fn each_copy_goes_first_if_a_property_can_see_the_values_in_which_the_copies_dif
     assert_eq!(orders(property, |_, _| {}), Some(1));
     assert_eq!(orders("", send_own_name), Some(1));
 }
+
+fn test_assumptions(options: &mut SearchOptions<'_>) {
+    options.tests_assumptions = true;
+}
+
+#[test]
+fn copies_that_seem_alike_are_exchanged_before_a_pass() {
+    let result = ModelRunner::new(&[&[Increment("x")][..]; 3]).check_with(test_assumptions);
+    assert_eq!(result.verdict, Verdict::Holds);
+    assert_eq!(result.counts.orders, Some(6));
+    assert!(result.scope.omissions.is_empty());
+}
+
+#[test]
+fn the_scope_says_if_the_budget_has_not_sufficed_to_exchange_the_copies() {
+    let mut runner = ModelRunner::new(&[&[Increment("x")][..]; 3]);
+    runner.edit = |_, _| rowlock_model::work::charge(100);
+    let _allowance = rowlock_model::work::Allowance::part(500);
+    let result = runner.check_with(test_assumptions);
+    assert_eq!(result.verdict, Verdict::Holds);
+    let omissions = Vec::from_iter(result.scope.omissions);
+    assert_eq!(omissions, ["copies exchanged in only some orders"]);
+}
+
+#[test]
+fn programs_whose_reactions_were_reused_run_once_more_before_a_pass() {
+    let check = |edit: Edit| {
+        let mut runner = twice(ATOMIC_UPDATE).substituting(nth(2, Lockstep), LOST_UPDATE);
+        runner.edit = edit;
+        runner.check_with(test_assumptions).verdict
+    };
+    assert_eq!(check(|_, _| {}), Verdict::Holds);
+    assert_ne!(check(|run, _| run.has_reused = true), Verdict::Holds);
+}
