@@ -18,7 +18,7 @@ const ADVICE = {
     "A concurrent run ends differently from running one after another. If that is harmless, use " +
     "assertReview(), or accept it by running once with `updateBaseline: true`.",
   "no-violation":
-    "Only the runs in the table below were checked. To accept that, call assertNoViolation(). If the " +
+    "Only the runs that the report describes were checked. To accept that, call assertNoViolation(). If the " +
     'budget has ended the search, raise it with `budget: STEPS` or `budget: "unlimited"`.',
 };
 // The assertions that a partial result cannot satisfy get ten times the budget of the command.

@@ -54,12 +54,32 @@ db.cursor().execute("SELECT GET_LOCK('a', 0)")
 """
 
 
-def check(directory, backend, program):
+# The server closes the connection of a request after the number of seconds in DELAY.
+SERVER = """
+import http.server, os, psycopg, threading
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        db = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+        db.execute("SELECT pg_advisory_lock(7)")
+        db.execute("INSERT INTO version VALUES (1)")
+        self.send_response(204)
+        self.end_headers()
+        threading.Timer(DELAY, db.close).start()
+
+http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+# Neither of these commands loads Rowlock's `sitecustomize.py`.
+LAUNCHERS = [("sh", "-c", '"$0" "$1"; true', sys.executable), (sys.executable, "-I")]
+
+
+def check(directory, backend, program, *options, launcher=(sys.executable,)):
     """Checks two instances of a program, and returns the result."""
     (directory / "schema.sql").write_text(SCHEMA)
     (directory / "program.py").write_text(program)
-    options = ["--on", backend, "--setup=schema.sql", "--format=json"]
-    command = [find_binary(), "run", *options, "--", sys.executable, "program.py"]
+    options = ["--on", backend, "--setup=schema.sql", "--format=json", *options]
+    command = [find_binary(), "run", *options, "--", *launcher, "program.py"]
     result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     lines = [json.loads(line) for line in result.stdout.splitlines()]
     return next(line for line in lines if line["type"] == "case")
@@ -78,6 +98,24 @@ def test_closing_the_connection_releases_its_lock(tmp_path, backend):
 
 def test_a_connection_that_only_the_interpreter_closes_leaks_its_lock(tmp_path, backend):
     assert check(tmp_path, backend, LOCK + INSERT)["property"] == "no leak"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
+@pytest.mark.parametrize("launcher", LAUNCHERS, ids=["shell", "isolated"])
+def test_a_leak_does_not_depend_on_how_the_interpreter_is_started(tmp_path, backend, launcher):
+    assert check(tmp_path, backend, LOCK + INSERT, launcher=launcher)["property"] == "no leak"
+
+
+def test_a_program_that_removes_its_handler_for_interrupts_has_not_ended(tmp_path):
+    removal = "import signal; signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
+    program = LOCK + removal + INSERT + "db.close()"
+    assert check(tmp_path, "sim:postgres", program)["verdict"] == "holds"
+
+
+@pytest.mark.parametrize(("delay", "found"), [("0.05", "holds"), ("10", "violated: no leak")])
+def test_a_server_may_close_its_connection_soon_after_its_response(tmp_path, backend, delay, found):
+    program = SERVER.replace("DELAY", delay)
+    assert check(tmp_path, backend, program, "--request=POST /")["found"] == found
 
 
 def test_the_race_that_has_made_a_program_fail_is_reported_instead_of_its_lock(tmp_path, backend):

@@ -67,3 +67,18 @@ def test_a_branch_is_found_even_if_the_first_two_seeds_avoid_it(rowlock):
                 connection.execute("UPDATE counter SET n = n + 1 RETURNING n")
 
     rowlock.setup(SCHEMA).process(worker, count=2).never(*TWICE).assert_violated(TWICE[0])
+
+
+def test_a_pass_states_its_seeds_although_they_have_made_no_difference(rowlock):
+    def worker(url):
+        storing(lambda: [str(uuid.uuid4())] + ["rare"] * 2 * (random.random() < 1e-6))(url)
+
+    rowlock.setup(SCHEMA).faults("none").process(worker, count=2).never(*TWICE)
+    assert "1 seed per process" in rowlock.assert_holds().report
+
+
+def test_a_program_that_makes_a_random_choice_is_not_proved(rowlock):
+    worker = storing(lambda: [str(random.randrange(1000))])
+    rowlock.setup(SCHEMA).faults("none").process(worker, count=2)
+    rowlock.never("the highest value", "SELECT v FROM drawn WHERE v = '999'")
+    assert rowlock.assert_no_violation().verdict == "no-violation"

@@ -1,5 +1,7 @@
 """Checks functions that share a SQLite file through the fixture."""
 
+import os
+import sqlite3
 import sys
 import time
 from functools import partial
@@ -7,6 +9,7 @@ from functools import partial
 import pytest
 from sqlalchemy import create_engine
 
+from rowlock import report
 from rowlock._drivers import sqlite_file_for
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
@@ -40,7 +43,25 @@ def test_a_claim_needs_begin_immediate(rowlock, tmp_path, locks):
     if locks:
         rowlock.assert_holds()
     else:
-        report = str(rowlock.assert_violated(RUNS_ONCE[0]))
-        assert "UPDATE job" in report
-        assert "test_sqlite.py:" in report
+        text = str(rowlock.assert_violated(RUNS_ONCE[0]))
+        assert "UPDATE job" in text
+        assert "test_sqlite.py:" in text
     assert not configured.exists()
+
+
+@pytest.mark.parametrize("pragma", ["data_version", "page_count"])
+def test_a_pragma_sees_a_write_to_a_table_that_its_connection_has_not_used(rowlock, pragma):
+    def connect():
+        return sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)
+
+    def watcher(_url):
+        db = connect()
+        values = [db.execute(f"PRAGMA {pragma}").fetchone() for _ in range(6)]
+        if values[4] != values[5]:
+            report("changed")
+
+    def writer(_url):
+        connect().execute("INSERT INTO job VALUES (2, zeroblob(20000))")
+
+    rowlock.on("sqlite").setup(SCHEMA).process(watcher).process(writer)
+    rowlock.never_reports("unchanged", "changed").assert_violated("unchanged")

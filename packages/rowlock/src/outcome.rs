@@ -336,7 +336,7 @@ impl Expectation<'_> {
         complaint.extend(outcome.property.iter().map(|name| format!(": {name}")));
         complaint += match (self, outcome.verdict) {
             (Expectation::Holds, Verdict::NoViolation) => {
-                "\nOnly the runs in the table below were checked. To accept that, call \
+                "\nOnly the runs that the report describes were checked. To accept that, call \
                  `assert_no_violation`. If the budget has ended the search, raise it with \
                  `.budget(STEPS)` or `.unlimited_budget()`. If a worker never exits, stop it at \
                  `db.idle()`."

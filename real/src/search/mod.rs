@@ -58,8 +58,7 @@ use rowlock_model::{Dialect, Guarantee, fault};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Process, StepAction};
-use rowlock_scenarios::scenario::{Test, When};
+use rowlock_scenarios::scenario::{Body, Process, StepAction, Test, When};
 
 use self::memory::Samples;
 pub use self::options::{

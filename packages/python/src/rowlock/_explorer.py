@@ -25,8 +25,9 @@ _REVIEW_ADVICE = (
     "assert_review(), or accept it with `pytest --rowlock-update-baseline`."
 )
 _PARTIAL_ADVICE = (
-    "Only the runs in the table below were checked. To accept that, call assert_no_violation(). If "
-    'the budget has ended the search, raise it with .budget(STEPS) or .budget("unlimited").'
+    "Only the runs that the report describes were checked. To accept that, call "
+    "assert_no_violation(). If the budget has ended the search, raise it with .budget(STEPS) or "
+    '.budget("unlimited").'
 )
 # The assertions that a partial result cannot satisfy get ten times the budget of the command.
 _ASSERTION_BUDGET = 200_000
@@ -462,8 +463,9 @@ class Explorer:
     def assert_no_violation(self) -> Result:
         """Like `assert_holds`, but also accepts the verdict ``no-violation``.
 
-        That verdict means that only some of the runs were checked, because the `budget` ran out or
-        a worker never exits. The fixture lists such passes at the end of pytest's output.
+        That verdict means that only some of the runs were checked, because the `budget` ran out, a
+        worker never exits or a process makes random choices. The fixture lists such passes at the
+        end of pytest's output.
 
         Raises:
             AssertionError: With the report, unless the result `passes <Result.passes>`.
