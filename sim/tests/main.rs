@@ -22,6 +22,7 @@ mod innodb_plans;
 mod inspection;
 mod known_differences;
 mod modes;
+mod postgres_omissions;
 mod postgres_plans;
 mod protocol;
 mod random_values;

@@ -28,6 +28,22 @@ pub struct BranchMatch {
     pub truncated: bool,
 }
 
+impl BranchMatch {
+    /// Returns this result if it is a match, or shows that the simulator permits no match.
+    ///
+    /// # Errors
+    /// Returns [`ReplayError::OtherOrder`] if a branch that was not tried may match.
+    pub fn conclusive(self) -> Result<BranchMatch, ReplayError> {
+        if self.truncated && self.difference.is_some() {
+            return Err(ReplayError::OtherOrder(format!(
+                "the server's result matches none of the first {MAX_BRANCHES} orders in which it \
+                 can resume or abort blocked sessions, and the others were not tried"
+            )));
+        }
+        Ok(self)
+    }
+}
+
 /// Searches for a branch of the simulator that matches a live run. A live run that stopped at a
 /// mismatch is compared up to that point.
 ///

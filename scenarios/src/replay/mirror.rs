@@ -53,7 +53,8 @@ pub struct Difference {
 /// branch that it permits is tried, and then its alternative query plans.
 ///
 /// # Errors
-/// Fails if either harness fails or cannot execute the schedule.
+/// Fails if either harness fails or cannot execute the schedule. Returns [`ReplayError::OtherOrder`]
+/// if no branch matches, but there are too many to try them all.
 pub fn mirror(
     left: &mut dyn Harness,
     right: &mut dyn Harness,

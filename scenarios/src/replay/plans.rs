@@ -104,18 +104,21 @@ pub(super) fn find_matching_plans(
     live: &Replay,
 ) -> Result<BranchMatch, ReplayError> {
     if script.is_limited_to_default_plans() {
-        return find_branch_with_plans(simulated, script, &[], live, true);
+        return find_branch_with_plans(simulated, script, &[], live, true)?.conclusive();
     }
     let mut forced = live.plans.clone();
     forced.retain(|plan| !live.unforced_plans.contains(plan));
-    search(simulated, forced, |harness, plans| {
+    let mut truncated = false;
+    let best = search(simulated, forced, |harness, plans| {
         let found = find_branch_with_plans(harness, script, plans, live, true)?;
+        truncated |= found.truncated;
         let matched = match &found.difference {
             None => Matched::Everything,
             Some(difference) => difference.step.map_or(Matched::Finals(0), Matched::Steps),
         };
         Ok((found, matched))
-    })
+    })?;
+    BranchMatch { truncated, ..best }.conclusive()
 }
 
 /// Calls `attempt` with combinations of plans, starting from `initial`, and returns the result that

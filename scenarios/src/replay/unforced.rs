@@ -29,7 +29,10 @@ pub fn check_forced(
     };
     let mut matches_simulator = |holds_waiters| {
         let found = find_branch(simulated, holds_waiters, script, run, step.is_none());
-        found.is_ok_and(|found| found.difference.is_none())
+        match found {
+            Ok(found) => found.conclusive().map(|found| found.difference.is_none()),
+            Err(_) => Ok(false),
+        }
     };
     let reason = if let Some(at) = step.filter(|_| run.took_other_branch()) {
         format!(
@@ -46,7 +49,7 @@ pub fn check_forced(
              that point on this server",
             at + 1
         )
-    } else if live.waiters().is_none() && matches_simulator(false) && !matches_simulator(true) {
+    } else if live.waiters().is_none() && matches_simulator(false)? && !matches_simulator(true)? {
         "a blocked session must resume some time after it gets its lock, and Rowlock cannot delay \
          it on this server"
             .to_owned()
@@ -84,7 +87,8 @@ pub fn mirror_forced(
     if live.waiters().is_none() {
         // A waiter may have resumed early without changing any result.
         let found = find_branch(simulated, false, script, &mirrored.right, true);
-        if let Some(found) = found.ok().filter(|found| found.difference.is_none()) {
+        let found = found.ok().map(BranchMatch::conclusive).transpose()?;
+        if let Some(found) = found.filter(|found| found.difference.is_none()) {
             mirrored.left = found.simulated;
             mirrored.agreement = Agreement::OtherBranch;
             mirrored.difference = None;

@@ -23,6 +23,7 @@ use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use crate::deadlock::Deadlocks;
 use crate::difference::AppliedDifference;
 use crate::observation::Observation;
+use crate::omission::Omission;
 use crate::protocol::Protocol;
 use crate::server_ids::RandomUsage;
 use crate::trace::{Tracer, VolatileInputs};
@@ -530,6 +531,12 @@ pub trait Audit {
     /// Returns the known differences from the real server that apply to the statements executed so
     /// far. Not affected by undo.
     fn applied_differences(&self) -> Vec<AppliedDifference>;
+
+    /// Returns what the simulator has left out for the statements executed so far. Not affected by
+    /// undo.
+    fn omissions(&self) -> Vec<Omission> {
+        Vec::new()
+    }
 
     /// Returns the deadlocks that have occurred so far. Not affected by undo.
     fn deadlocks(&self) -> Deadlocks {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::discovery;
+use crate::omission::{Omission, Restriction};
 
 /// A behavior of a real server that its simulator does not reproduce. Differences compare by name.
 #[derive(Debug)]
@@ -66,6 +67,7 @@ type Objects = BTreeSet<Option<u64>>;
 pub struct Differences {
     met: BTreeMap<&'static KnownDifference, BTreeMap<Option<Arc<str>>, Objects>>,
     causes: BTreeSet<(u64, &'static KnownDifference)>,
+    omissions: BTreeSet<Omission>,
     request: Option<Arc<str>>,
     is_loading: bool,
     runs_property: bool,
@@ -152,6 +154,22 @@ impl Differences {
         if requests.entry(request).or_default().insert(object) {
             discovery::record();
         }
+    }
+
+    /// Records that the simulator has left out some behavior of the running request or property.
+    pub fn record_omission(&mut self, restriction: Restriction) {
+        let omission = Omission {
+            restriction,
+            request: self.request.clone(),
+        };
+        if !self.is_loading && self.omissions.insert(omission) {
+            discovery::record();
+        }
+    }
+
+    /// Returns the recorded omissions.
+    pub fn omissions(&self) -> Vec<Omission> {
+        Vec::from_iter(self.omissions.iter().cloned())
     }
 
     /// Returns the differences whose conditions have been met, ordered by name.

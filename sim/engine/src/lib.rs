@@ -40,6 +40,7 @@ pub mod like;
 pub mod limits;
 pub mod mysql_protocol;
 pub mod observation;
+pub mod omission;
 pub mod panics;
 pub mod pooler;
 pub mod preemption;

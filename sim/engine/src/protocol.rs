@@ -245,7 +245,7 @@ pub trait Protocol {
     fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError>;
 
     /// Gives a terminated session the state of a new one with this default isolation level. It keeps
-    /// its ID and its process ID.
+    /// its ID. On PostgreSQL, it gets a new process ID.
     fn reopen(&mut self, session: SessionId, isolation: Option<Isolation>);
 
     /// Frees the memory that only undo needs, which invalidates all marks. A long-running server

@@ -13,6 +13,9 @@ use crate::splitmix;
 /// PostgreSQL process IDs: the highest ones that Linux assigns (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;
 
+/// PostgreSQL process IDs of the connections that take the place of closed ones.
+pub const POSTGRES_LATER_PROCESS: Range<i64> = 1_412_000_000..1_413_024_000;
+
 /// PostgreSQL transaction IDs.
 pub const POSTGRES_TRANSACTION: Range<i64> = 3_041_000_001..3_042_000_000;
 
@@ -56,7 +59,10 @@ pub fn time_based_uuid(session: SessionId, n: u64) -> String {
 /// Returns the kind of identifier that `number` is, if the simulated server assigned it.
 pub fn server_id_kind(dialect: Dialect, number: i64) -> Option<ServerIdKind> {
     let (processes, transactions): (&[Range<i64>], _) = match dialect {
-        Dialect::Postgres => (&[POSTGRES_PROCESS], POSTGRES_TRANSACTION),
+        Dialect::Postgres => (
+            &[POSTGRES_PROCESS, POSTGRES_LATER_PROCESS],
+            POSTGRES_TRANSACTION,
+        ),
         Dialect::MySql | Dialect::MariaDb => (&[INNODB_PROCESS, INNODB_THREAD], INNODB_TRANSACTION),
         Dialect::Sqlite => return None,
     };

@@ -828,7 +828,7 @@ impl ActiveExploration {
             scope: Scope {
                 has_timeouts: self.global.findings.has_timeouts,
                 seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
-                ..self.scope.clone()
+                ..self.bounded_scope()
             },
             plans: PlanCoverage::default(),
             needs_clock_advance: self.global.config.has_default_clock
@@ -847,6 +847,7 @@ impl ActiveExploration {
         found.add_leftovers(findings.has_later_deadlines.then(later_deadlines));
         found.add_leftovers(findings.has_skipped_deadlines.then(periodic_deadlines));
         found.add_leftovers(findings.has_untried_statements.then(untried_statements));
+        found.add_leftovers(self.simulator_leftover());
         found.scope.unused = self.unused_bounds(&found.verdict);
         found
     }

@@ -387,3 +387,24 @@ fn a_prepared_statement_whose_result_type_has_changed_fails_without_effect() {
     assert_eq!(server.error_code(a, &insert), "0A000");
     assert!(server.ok(a, &select).rows.is_empty());
 }
+
+#[test]
+fn a_connection_that_takes_over_a_session_has_a_new_process_id() {
+    let (mut server, [a, b]) = Server::with_sessions();
+    let mut pids = vec![server.value(b, "SELECT pg_backend_pid()")];
+    for _ in 0..3 {
+        server.0.terminate(b);
+        assert_eq!(server.0.accept(Some(b)), Ok(b));
+        let pid = server.value(b, "SELECT pg_backend_pid()");
+        assert_eq!(pid, server.0.backend_pid(b).to_string());
+        for earlier in &pids {
+            let sql = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {earlier}");
+            assert_eq!(server.value(a, &sql), "0");
+            let sql = format!("SELECT pg_terminate_backend({earlier})");
+            assert_eq!(server.value(a, &sql), "false");
+        }
+        pids.push(pid);
+    }
+    let sql = format!("SELECT pg_terminate_backend({})", pids[3]);
+    assert_eq!(server.value(a, &sql), "true");
+}

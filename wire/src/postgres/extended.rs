@@ -9,7 +9,7 @@ use pgwire::messages::response::EmptyQueryResponse;
 use rowlock_engine::protocol::{
     ClientRequest, ColumnDescription, Description, ExtendedAction, ExtendedStatement, Oid,
 };
-use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_model::{DbError, QueryResult, TransactionStatus, Value};
 
 use super::codec::{self, Format, Formats};
 use super::copy_format::{CopyOptions, Direction};
@@ -127,10 +127,12 @@ pub(super) struct Portal {
     rows_sent: usize,
     /// Whether another statement was executed after the `Bind` message.
     is_overtaken: bool,
+    /// The number of savepoints that enclose it.
+    pub(super) level: usize,
 }
 
 impl Portal {
-    fn new(statement: &Statement, bind: &Bind) -> Result<Portal, DbError> {
+    fn new(statement: &Statement, bind: &Bind, level: usize) -> Result<Portal, DbError> {
         let count = bind.parameters.len();
         let format_count = bind.parameter_format_codes.len();
         if format_count > 1 && format_count != count {
@@ -173,6 +175,7 @@ impl Portal {
             result: None,
             rows_sent: 0,
             is_overtaken: false,
+            level,
         })
     }
 }
@@ -199,7 +202,7 @@ fn name_of(name: &Option<String>) -> &str {
     name.as_deref().unwrap_or_default()
 }
 
-fn unknown_portal(name: &str) -> DbError {
+pub(super) fn unknown_portal(name: &str) -> DbError {
     DbError::postgres("34000", format!("portal \"{name}\" does not exist"))
 }
 
@@ -298,7 +301,7 @@ impl Connection {
         }
         let execution = Execution {
             name: portal.to_owned(),
-            portal: Portal::new(statement, bind).ok()?,
+            portal: Portal::new(statement, bind, self.savepoints.len()).ok()?,
             limit: *limit,
             preamble: Some(Preamble {
                 statement_name: name.to_owned(),
@@ -334,7 +337,17 @@ impl Connection {
         let name = name_of(&message.portal_name);
         let statement = self.statement(name_of(&message.statement_name))?;
         self.check_portal_name(name)?;
-        match Portal::new(statement, message) {
+        let is_refused =
+            self.status == TransactionStatus::Failed && !lexer::exits_transaction(&statement.sql);
+        if is_refused && !matches!(statement.kind, Kind::Ordinary) {
+            return self.check_not_aborted();
+        }
+        match Portal::new(statement, message, self.savepoints.len()) {
+            // The server answers with the error, so that the run shows the refused statement.
+            Ok(portal) if is_refused => {
+                let request = statement.request(ExtendedAction::Execute, portal.args, true);
+                self.submit(request, Purpose::RefuseBind);
+            }
             Ok(portal) => {
                 self.portals.insert(name.to_owned(), portal);
                 self.outbox.send(BindComplete::new());
@@ -348,7 +361,11 @@ impl Connection {
     }
 
     pub(super) fn describe_statement(&mut self, name: &str) -> Result<(), DbError> {
-        let description = self.statement(name)?.description.clone();
+        let statement = self.statement(name)?;
+        if statement.columns().is_some() {
+            self.check_not_aborted()?;
+        }
+        let description = statement.description.clone();
         self.outbox
             .statement_description(&description.unwrap_or_default());
         Ok(())
@@ -356,6 +373,9 @@ impl Connection {
 
     pub(super) fn describe_portal(&mut self, name: String) -> Result<(), DbError> {
         if let Some(portal) = self.portals.get(&name) {
+            if portal.statement.columns().is_some() {
+                self.check_not_aborted()?;
+            }
             self.outbox
                 .row_description(portal.statement.columns(), &portal.formats);
         } else if name.is_empty() {
@@ -392,8 +412,9 @@ impl Connection {
     }
 
     pub(super) fn execute(&mut self, name: String, limit: Option<usize>) -> Result<(), DbError> {
-        let portal = self.portals.remove(&name);
-        let portal = portal.ok_or_else(|| unknown_portal(&name))?;
+        let Some(portal) = self.portals.remove(&name) else {
+            return self.fetch_cursor(name, limit);
+        };
         if portal.result.is_some() {
             self.check_not_aborted()?;
             if portal.statement.columns().is_none() {
@@ -411,6 +432,44 @@ impl Connection {
             });
         }
         Ok(())
+    }
+
+    /// Handles `Execute` for a portal that can only be a cursor from `DECLARE`.
+    fn fetch_cursor(&mut self, name: String, limit: Option<usize>) -> Result<(), DbError> {
+        if name.is_empty() || !self.has_declared {
+            return Err(unknown_portal(&name));
+        }
+        let count = limit.map_or("ALL".to_owned(), |limit| limit.to_string());
+        let sql = format!("FETCH {count} FROM {}", lexer::quote_identifier(&name));
+        let syncs = self.is_sync_next();
+        let request = untyped_request(ExtendedAction::Execute, sql.into(), [], syncs);
+        self.submit(request, Purpose::FetchCursor(name, limit));
+        Ok(())
+    }
+
+    pub(super) fn answer_fetch_cursor(
+        &mut self,
+        limit: Option<usize>,
+        answer: &Answer<'_>,
+    ) -> Result<(), DbError> {
+        let rows = answer
+            .results
+            .first()
+            .map_or(&[][..], |result| &result.rows[..]);
+        let columns = answer.columns(0)?.unwrap_or_default();
+        self.outbox.rows(rows, columns, &Formats::default())?;
+        self.end_fetch("SELECT", rows.len(), limit);
+        Ok(())
+    }
+
+    /// Ends the response to an `Execute` message that has returned `count` rows.
+    fn end_fetch(&mut self, tag: &str, count: usize, limit: Option<usize>) {
+        // PostgreSQL notices the end of a result only when it tries to read past it.
+        if limit == Some(count) {
+            self.outbox.send(PortalSuspended::new());
+        } else {
+            self.outbox.complete(tag, count as u64);
+        }
     }
 
     /// Executes a statement that needs the connection's own handling: an empty one, `COPY` from or
@@ -532,12 +591,7 @@ impl Connection {
                 let count = limit.map_or(rest.len(), |limit| limit.min(rest.len()));
                 self.outbox.rows(&rest[..count], columns, &portal.formats)?;
                 portal.rows_sent += count;
-                // PostgreSQL notices the end of a result only when it tries to read past it.
-                if limit == Some(count) {
-                    self.outbox.send(PortalSuspended::new());
-                } else {
-                    self.outbox.complete(&result.tag, count as u64);
-                }
+                self.end_fetch(&result.tag, count, limit);
             }
             (Some(result), None) => self.outbox.complete(&result.tag, result.affected),
             (None, _) => {}

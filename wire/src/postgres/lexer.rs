@@ -134,6 +134,16 @@ pub(super) fn executed_name(sql: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// Returns whether `sql` ends a transaction or rolls back a savepoint, as is allowed after an error.
+pub(super) fn exits_transaction(sql: &str) -> bool {
+    let words = Vec::from_iter(Lexer::new(sql).take(2));
+    let is = |at: usize, word: &str| words.get(at).is_some_and(|token| token.is_word(word));
+    let ends = ["commit", "end", "rollback", "abort"]
+        .iter()
+        .any(|word| is(0, word));
+    (ends && !is(1, "prepared")) || (is(0, "prepare") && is(1, "transaction"))
+}
+
 /// Returns whether a query has a locking clause or calls an advisory lock function.
 pub(super) fn locks_per_row(sql: &str) -> bool {
     let mut follows_for = false;

@@ -15,6 +15,7 @@ mod extended;
 mod frontend;
 mod lexer;
 mod pooler;
+mod savepoints;
 mod simple;
 mod startup;
 
@@ -32,7 +33,7 @@ use rowlock_model::{DbError, ErrorClass, QueryResult, TransactionStatus, Value};
 use self::backend::Outbox;
 use self::copy::CopyIn;
 use self::copy_format::CopyOptions;
-use self::extended::{Execution, Portal, Statement};
+use self::extended::{Execution, Portal, Statement, unknown_portal};
 use self::frontend::{Frontend, Inbox};
 use self::startup::StartupSettings;
 use crate::{ClientConnection, Demand, Greeting};
@@ -59,11 +60,15 @@ enum Purpose {
     Parse(String, Statement),
     /// Describes the cursor with this name.
     DescribeCursor(String),
+    /// Fetches up to this many rows from the cursor with this name.
+    FetchCursor(String, Option<usize>),
     Execute(Box<Execution>),
     /// Finds the column types for `COPY FROM STDIN`.
     StartCopyIn(Arc<CopyOptions>),
     FinishCopyIn,
     CopyOut(Arc<CopyOptions>),
+    /// Gets the error for a `Bind` message in a failed transaction.
+    RefuseBind,
     Sync,
     Abort,
     /// Tests whether the session is alive. If so, the client gets these messages.
@@ -100,6 +105,10 @@ pub struct Connection {
     rejection: Option<DbError>,
     statements: BTreeMap<String, Statement>,
     portals: BTreeMap<String, Portal>,
+    /// The names of the savepoints of the transaction, outermost first.
+    savepoints: Vec<String>,
+    /// Whether the client has used `DECLARE`, which creates a portal in the simulated server.
+    has_declared: bool,
     /// The remaining statements of a simple query that is executed one statement at a time.
     script: Option<VecDeque<Arc<str>>>,
     copy_in: Option<CopyIn>,
@@ -127,6 +136,8 @@ impl Connection {
             rejection: None,
             statements: BTreeMap::new(),
             portals: BTreeMap::new(),
+            savepoints: Vec::new(),
+            has_declared: false,
             script: None,
             copy_in: None,
             status: TransactionStatus::Idle,
@@ -336,9 +347,13 @@ impl Connection {
             (Purpose::Ping(_), Some(error)) => return self.terminate(error),
             (Purpose::Query, _) => self.answer_query(answer),
             (Purpose::Execute(execution), _) => self.answer_execute(*execution, answer),
-            (Purpose::Sync, _) | (_, Some(_)) => Ok(()),
+            (Purpose::FetchCursor(name, _), Some(error)) if &*error.code == "34000" => {
+                return self.send_error(&unknown_portal(&name), "");
+            }
+            (Purpose::Sync | Purpose::RefuseBind, _) | (_, Some(_)) => Ok(()),
             (Purpose::Parse(name, statement), None) => self.answer_parse(name, statement, answer),
             (Purpose::DescribeCursor(name), None) => self.answer_describe_cursor(&name, answer),
+            (Purpose::FetchCursor(_, limit), None) => self.answer_fetch_cursor(limit, answer),
             (Purpose::StartCopyIn(options), None) => self.start_copy_in(options, answer),
             (Purpose::FinishCopyIn, None) => self.send_result(answer, 0),
             (Purpose::CopyOut(options), None) => self.answer_copy_out(&options, answer),
@@ -360,14 +375,13 @@ impl Connection {
     ) {
         let was_in_block = self.in_block;
         let mut has_begun = false;
-        for result in results {
+        for (at, result) in results.iter().enumerate() {
             match &*result.tag {
                 "BEGIN" | "START TRANSACTION" => has_begun = true,
-                "COMMIT" | "CLOSE CURSOR ALL" => self.portals.clear(),
-                // `ROLLBACK TO SAVEPOINT` has the same tag, but does not end the transaction.
-                "ROLLBACK" if !lexer::Lexer::new(sql).any(|token| token.is_word("to")) => {
-                    self.portals.clear();
-                }
+                "CLOSE CURSOR ALL" => self.portals.clear(),
+                "DECLARE CURSOR" => self.has_declared = true,
+                "COMMIT" => self.end_transaction(),
+                tag @ ("SAVEPOINT" | "RELEASE" | "ROLLBACK") => self.track_savepoint(tag, sql, at),
                 "DEALLOCATE ALL" => self.statements.retain(|name, _| name.is_empty()),
                 "DISCARD ALL" => {
                     self.statements.retain(|name, _| name.is_empty());
@@ -382,7 +396,7 @@ impl Connection {
         self.in_block = status != TransactionStatus::Idle && (syncs || was_in_block || has_begun);
         self.needs_sync = !syncs && !self.in_block;
         if was_in_block && !self.in_block {
-            self.portals.clear();
+            self.end_transaction();
         }
     }
 

@@ -219,6 +219,71 @@ fn a_declared_cursor_can_be_described() {
 }
 
 #[test]
+fn a_declared_cursor_can_be_executed() {
+    let (_server, mut client) = with_table();
+    client.run("BEGIN; DECLARE c CURSOR FOR SELECT id FROM t ORDER BY id");
+    assert_eq!(
+        client.exchange(&[execute("c", 1), execute("c", 0), sync()]),
+        "D(1) s D(2) D(3) C(SELECT 2) Z(T)"
+    );
+    assert_eq!(client.exchange(&[execute("d", 0), sync()]), "E(34000) Z(E)");
+}
+
+#[test]
+fn a_portal_ends_with_the_rollback_of_its_savepoint() {
+    let (_server, mut client) = with_table();
+    client.exchange(&[parse("s", "SELECT id FROM t ORDER BY id", &[]), sync()]);
+    for (before, after, response) in [
+        ("SAVEPOINT a", "ROLLBACK TO a", "E(34000) Z(E)"),
+        (
+            "SAVEPOINT a; SAVEPOINT b",
+            "RELEASE b; ROLLBACK TO SAVEPOINT A",
+            "E(34000) Z(E)",
+        ),
+        ("", "SAVEPOINT a; ROLLBACK TO a", "D(2) s Z(T)"),
+        (
+            "SAVEPOINT a",
+            "RELEASE a; SAVEPOINT a; ROLLBACK TO a",
+            "D(2) s Z(T)",
+        ),
+        (
+            "",
+            "SAVEPOINT a; ROLLBACK TO a; ROLLBACK; BEGIN",
+            "E(34000) Z(E)",
+        ),
+    ] {
+        client.run(&format!("ROLLBACK; BEGIN; {before}"));
+        client.exchange(&[bind("p", "s", &[]), execute("p", 1), sync()]);
+        client.run(after);
+        assert_eq!(
+            client.exchange(&[execute("p", 1), sync()]),
+            response,
+            "{after}"
+        );
+    }
+}
+
+#[test]
+fn a_failed_transaction_binds_only_a_statement_that_ends_it() {
+    let (_server, mut client) = with_table();
+    client.exchange(&[
+        parse("s", "SELECT id FROM t", &[]),
+        parse("d", "DELETE FROM t", &[]),
+        parse("r", "ROLLBACK", &[]),
+        sync(),
+    ]);
+    client.query("BEGIN; SELECT 1/0");
+    for message in [bind("", "s", &[]), bind("", "d", &[]), describe("Ss")] {
+        assert_eq!(client.exchange(&[message, sync()]), "E(25P02) Z(E)");
+    }
+    assert_eq!(client.exchange(&[describe("Sd"), sync()]), "t() n Z(E)");
+    assert_eq!(
+        client.exchange(&[bind("", "r", &[]), execute("", 0), sync()]),
+        "2 C(ROLLBACK) Z(I)"
+    );
+}
+
+#[test]
 fn fetching_part_of_a_locking_query_is_unsupported() {
     let server = TestServer::simulated();
     let mut client = server.connect();

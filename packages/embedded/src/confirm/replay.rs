@@ -34,6 +34,13 @@ pub fn replay_with_retries(
         if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
             let allowed = find_matching_branch(simulated, script, &run, false);
             if let Ok(allowed) = allowed {
+                let allowed = match allowed.conclusive() {
+                    Err(_) if number < tries => {
+                        number += 1;
+                        continue;
+                    }
+                    allowed => allowed?,
+                };
                 // With its default choices, the simulator follows the schedule. If the server
                 // matches that run, the order was right and the schedule's expected outcome is
                 // wrong.

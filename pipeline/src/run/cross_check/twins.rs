@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rowlock_engine::observation::Observed;
+use rowlock_engine::omission::SMALLEST_SIZES;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::{interrupt, setup, splitmix};
 use rowlock_model::plan::PlanChoice;
@@ -496,8 +497,11 @@ impl<'a> Twins<'a> {
                 continue;
             }
             // A query that uses no table, sequence or lock describes the server itself, like the
-            // version queries of drivers. Its reply may differ, as may a reply during the setup.
-            if is_for_process && (!first.has_shared_access || self.is_loading) {
+            // version queries of drivers. Its reply may differ, as may a reply during the setup
+            // and the size of a table.
+            if is_for_process
+                && (!first.has_shared_access || self.is_loading || self.has_read_size(first))
+            {
                 let outcomes = results.differing().map(Outcome::Done);
                 self.branches.add_mismatch(replies.difference(outcomes));
                 continue;
@@ -553,6 +557,15 @@ impl<'a> Twins<'a> {
                 .then_some("fails for a reason such as timing, privileges or a missing extension")
         };
         Err(self.judge(replies, reason, outcomes))
+    }
+
+    /// Returns whether a request has read the size of a table, which the simulator only estimates.
+    fn has_read_size(&self, replayed: &Replayed) -> bool {
+        let omissions = self.all[0].engine.omissions().into_iter();
+        omissions
+            .filter(|omission| omission.restriction == SMALLEST_SIZES)
+            .filter_map(|omission| omission.request)
+            .any(|sql| replayed.requests.contains(&sql))
     }
 
     /// Returns whether a request made more than one scan, as a join does, on a database other than

@@ -35,6 +35,7 @@ use crate::deadlock::Deadlocks;
 use crate::difference::AppliedDifference;
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::observation::Observation;
+use crate::omission::Omission;
 use crate::protocol::{Protocol, SessionReport};
 use crate::server_ids::RandomUsage;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
@@ -305,8 +306,8 @@ impl<D: Poolable> Pooler<D> {
         });
     }
 
-    /// Replaces a terminated backend with a new connection. That has a new process ID, unless a long run
-    /// has used up the server's sessions.
+    /// Replaces a terminated backend with a new connection. That takes over the old session if a long
+    /// run has used up the server's sessions.
     fn replace_backend(&mut self, index: u8) {
         let terminated = self.pool.backends[usize::from(index)].session;
         let session = self.db.accept(None).unwrap_or(terminated);
@@ -680,6 +681,10 @@ impl<D: Poolable> Audit for Pooler<D> {
 
     fn committed_version(&self) -> u64 {
         self.db.committed_version()
+    }
+
+    fn omissions(&self) -> Vec<Omission> {
+        self.db.omissions()
     }
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {

@@ -26,6 +26,7 @@ use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
+use rowlock_engine::omission::Omission;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -350,6 +351,10 @@ impl Audit for Memoized {
         } else {
             server.db.committed_version()
         }
+    }
+
+    fn omissions(&self) -> Vec<Omission> {
+        self.0.borrow().db.omissions()
     }
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {

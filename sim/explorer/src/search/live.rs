@@ -644,6 +644,7 @@ impl Reporting for Simulator<'_> {
     fn leftover(&self) -> Option<Leftover> {
         // An interrupt also ends the programs, which is not their fault.
         let leftover = self.programs().find_map(LiveProgram::leftover);
+        let leftover = leftover.or_else(|| self.exploration.simulator_leftover());
         leftover.filter(|_| !interrupt::is_pending())
     }
 
@@ -655,7 +656,7 @@ impl Reporting for Simulator<'_> {
     }
 
     fn scope(&self) -> Scope {
-        self.exploration.scope.clone()
+        self.exploration.bounded_scope()
     }
 
     fn bounds(&self) -> Bounds {

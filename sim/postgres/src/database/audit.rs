@@ -7,6 +7,7 @@ use rowlock_engine::database::{Audit, StatementId, query_committed};
 use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
+use rowlock_engine::omission::Omission;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::definition::Definition;
 use rowlock_model::inspection::ServerState;
@@ -68,6 +69,10 @@ impl Audit for Postgres {
     #[inline]
     fn committed_version(&self) -> u64 {
         self.store.committed_version()
+    }
+
+    fn omissions(&self) -> Vec<Omission> {
+        self.store.differences.omissions()
     }
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {

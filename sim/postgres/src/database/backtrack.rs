@@ -42,7 +42,8 @@ impl Backtrack for Postgres {
             .map_or(0, |u| u.deadline_version());
         let contended = self.store.contention.version();
         let retyped = u64::from(self.store.field_types.has_changed);
-        self.store.fingerprint_detail() + 4 * (observed + deadlines + contended + retyped)
+        let named = u64::from(self.store.tracks_table_names);
+        self.store.fingerprint_detail() + 4 * (observed + deadlines + contended + retyped + named)
     }
 
     fn fingerprint_rules(&self) -> u64 {

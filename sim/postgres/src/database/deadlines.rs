@@ -6,6 +6,7 @@
 //! time to send its next statement. So a check is enabled if *some* gaps between the waits, in
 //! their order, make it the first deadline after the cycle has closed. Between the table locks with
 //! which a statement begins, no client is involved, so the gaps are at most `LONGEST_STALL_MICROS`.
+//! The scope of a check states that bound if it has ruled out a deadlock.
 //! A `statement_timeout` also runs during the gaps, so it limits every wait that begins later.
 //!
 //! Without timeouts, that holds for every session in a cycle, unless the clock has passed its check
@@ -15,14 +16,20 @@
 use std::rc::Rc;
 
 use rowlock_engine::database::{Database, ServerEvent, transitive_blockers};
+use rowlock_engine::omission::Restriction;
 use rowlock_model::schedule::SessionId;
 
 use super::Postgres;
+use crate::DeadlockCheck;
 use crate::session::statement::Attempt;
 
 /// The time for which a backend is assumed to be kept from running, at most, while it takes the
 /// table locks of one statement.
 const LONGEST_STALL_MICROS: i64 = 100_000;
+
+/// The clause of the scope that states [`LONGEST_STALL_MICROS`].
+const SHORT_STALLS: Restriction =
+    Restriction::Bound("server stalls for at most 100 ms between the table locks of a statement");
 
 /// A session that waits for a lock. Times and durations are in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +107,38 @@ fn can_check_first(waiters: &[Waiter], at: usize) -> bool {
     true
 }
 
+/// Returns whether a deadlock check is ruled out only because no backend stalls for long.
+fn relies_on_short_stalls(waiters: &[Waiter]) -> bool {
+    let stalling = Vec::from_iter(waiters.iter().map(|waiter| Waiter {
+        lock_waits: None,
+        ..*waiter
+    }));
+    (0..waiters.len()).any(|at| {
+        waiters[at].cycle.is_some()
+            && can_check_first(&stalling, at)
+            && !can_check_first(waiters, at)
+    })
+}
+
 impl Postgres {
+    /// Records the bound on stalls if it rules out a deadlock, now that a lock wait has begun.
+    pub(super) fn record_stall_bound(&mut self) {
+        let only_locks = |session: SessionId| {
+            let pending = self.store.session(session).pending.as_ref();
+            pending.is_some_and(|pending| pending.lock_waits.is_some())
+        };
+        if self.store.world.counters().waiting <= 1 || !self.sessions().any(only_locks) {
+            return;
+        }
+        let deadlocked = Vec::from_iter(self.sessions().filter(|session| {
+            self.store.is_waiting(*session)
+                && self.store.check_deadlock(*session) != DeadlockCheck::None
+        }));
+        if relies_on_short_stalls(&self.waiters(&deadlocked)) {
+            self.store.differences.record_omission(SHORT_STALLS);
+        }
+    }
+
     /// Returns the rank of a lock wait that has just begun, and renumbers the others so that the
     /// ranks stay small. See `PendingRequest::wait_rank`.
     pub(super) fn rank_wait(&mut self, session: SessionId) -> u8 {

@@ -349,10 +349,10 @@ impl Postgres {
                 let (blocker, ..) = cycle[(i + 1) % cycle.len()];
                 format!(
                     "Process {} waits for {} on {}; blocked by process {}.",
-                    crate::pid(*waiter),
+                    self.store.pid(*waiter),
                     crate::lock::mode_name(*mode),
                     self.store.describe(*tag, |rel| self.relation_name(rel)),
-                    crate::pid(blocker),
+                    self.store.pid(blocker),
                 )
             })
             .collect();

@@ -9,12 +9,12 @@ use rowlock_model::schedule::{ProtocolStep, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Value};
 
 use super::{Postgres, parse};
+use crate::errors;
 use crate::session::report::startup_settings;
 use crate::session::settings::{SettingStack, Settings};
 use crate::session::state::{SessionState, WaitReason};
 use crate::session::statement::{Attempt, Interrupt};
 use crate::txn::two_phase::FIRST_DUMMY_SESSION;
-use crate::{errors, pid};
 
 /// The number of sessions that clients can open. The remaining IDs are left for the sessions that
 /// run setup scripts and evaluate properties.
@@ -140,7 +140,7 @@ impl Protocol for Postgres {
     }
 
     fn backend_pid(&self, session: SessionId) -> i32 {
-        pid(session) as i32
+        self.store.pid(session) as i32
     }
 
     fn start_clock(&mut self, now_micros: i64) {
@@ -165,7 +165,12 @@ impl Protocol for Postgres {
         let fresh = SessionState::new(settings, self.now_micros());
         let state = self.store.session_mut(session);
         let generated = state.generated.discarded();
-        *state = SessionState { generated, ..fresh };
+        let predecessors = state.predecessors + u32::from(state.terminated.is_some());
+        *state = SessionState {
+            generated,
+            predecessors,
+            ..fresh
+        };
     }
 
     fn discard_history(&mut self) {

@@ -58,6 +58,7 @@ impl Postgres {
         waiting: WaitReason,
     ) -> Progress {
         let pauses = matches!(waiting, WaitReason::Pause(_));
+        let awaits_lock = matches!(waiting, WaitReason::Lock);
         let since_micros = self.store.now_micros();
         let wait_rank = match waiting {
             WaitReason::Lock => self.rank_wait(session),
@@ -83,6 +84,9 @@ impl Postgres {
             uncommitted: attempt.uncommitted.take(),
         };
         self.store.set_pending(session, Some(Rc::new(pending)));
+        if awaits_lock {
+            self.record_stall_bound();
+        }
         if pauses {
             Progress::Paused
         } else {

@@ -7,19 +7,31 @@
 //!
 //! Recording these types in each session distinguishes otherwise equal states. A search therefore
 //! does so only once it has seen one field with two types, and then starts again.
+//!
+//! A connection of a pool may also have run the statement before the check began. A search in which a
+//! field has had two types therefore cannot pass on the simulator, even if no session has seen both.
 
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
 use rowlock_engine::discovery;
+use rowlock_engine::omission::Restriction;
 use rowlock_engine::world::Digest;
 use rowlock_model::DbError;
+use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::{VariableKind, Variables};
 use rustc_hash::FxHashMap;
 
 use super::{CacheKey, Exec, Stop};
 use crate::session::statement::Planned;
 use crate::storage::catalog::Schema;
+
+/// The restriction of a search in which a field has had two types.
+const EARLIER_CALLS: Restriction = Restriction::Unchecked(
+    "a field that a PL/pgSQL function or trigger reads changes its type, so a connection that has \
+     run it before the check can fail with 42804\n\
+     to check such a connection on a real server, let the process run the function or trigger twice",
+);
 
 /// A field of a record variable that a statement reads.
 #[derive(Debug)]
@@ -72,21 +84,47 @@ pub(super) fn field_uses(
         return uses;
     };
     for variable in &variables.list {
-        let VariableKind::Row { fields, .. } = &variable.kind else {
-            continue;
+        let mut add = |field: &str, ty: Type| {
+            let name = format!("{}.{field}", variable.name);
+            uses.push(FieldUse {
+                key: hash(&(&name, statement, planned.definitions(schema))),
+                ty: hash(&ty),
+                name,
+            });
         };
-        for (field, param, ty) in fields {
-            if planned.info.params.contains(param) {
-                let name = format!("{}.{field}", variable.name);
-                uses.push(FieldUse {
-                    key: hash(&(&name, statement, planned.definitions(schema))),
-                    ty: hash(ty),
-                    name,
-                });
+        match &variable.kind {
+            VariableKind::Row { fields, .. } => {
+                for (field, param, ty) in fields {
+                    if planned.info.params.contains(param) {
+                        add(field, *ty);
+                    }
+                }
             }
+            // An argument with a row type is a single parameter.
+            VariableKind::Value(param, Type::Row(row)) => {
+                for (at, (field, ty)) in row.fields().enumerate() {
+                    if planned.info.param_fields.contains(&(*param, at)) {
+                        add(field, ty);
+                    }
+                }
+            }
+            _ => {}
         }
     }
     uses
+}
+
+/// Returns a hash of the argument types for which the server compiles a function. A row type stays the
+/// same type when its fields change.
+pub(super) fn argument_signature(types: &[Type]) -> u128 {
+    let mut digest = Digest::new(0);
+    for ty in types {
+        match ty {
+            Type::Row(row) => row.name().hash(&mut digest),
+            other => other.hash(&mut digest),
+        }
+    }
+    digest.finish128()
 }
 
 impl Exec<'_> {
@@ -106,6 +144,9 @@ impl Exec<'_> {
             if self.store.tracks_only_observed && !self.store.field_types.has_changed {
                 self.store.field_types.record(key, field.ty);
                 continue;
+            }
+            if self.store.field_types.has_changed {
+                self.store.differences.record_omission(EARLIER_CALLS);
             }
             let key = CacheKey::FieldType(key);
             let cached = self.store.session(self.session).cache.get(&key);

@@ -456,7 +456,7 @@ impl Exec<'_> {
         }
         // The server opens the parent before it looks at the key (`RI_FKey_check`).
         if is_exempt(key, row) {
-            return self.lock_briefly(key.parent, LockMode::RowShare);
+            return self.lock_briefly(key.parent, LockMode::RowShare, |_| Ok(()));
         }
         let values: Vec<Value> = key.columns.iter().map(|c| row[*c].clone()).collect();
         if values.iter().any(Value::is_null) {
@@ -673,21 +673,27 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Locks a table, and releases the lock at once unless the session has held it before.
-    fn lock_briefly(&mut self, table: RelId, mode: LockMode) -> Result<(), Stop> {
+    /// Locks a relation while `body` runs, and releases the lock unless the session has held it before.
+    pub(super) fn lock_briefly<T>(
+        &mut self,
+        table: RelId,
+        mode: LockMode,
+        body: impl FnOnce(&mut Self) -> Result<T, Stop>,
+    ) -> Result<T, Stop> {
         let tag = Tag::Relation(table);
         let was_held = self
             .run
             .once_value(|| Ok(Value::Bool(self.store.holds(self.session, tag, mode))))?;
         if was_held == Value::Bool(true) {
-            return Ok(());
+            return body(self);
         }
         self.lock_relation(table, mode)?;
+        let result = body(self)?;
         if self.run.replay().is_none() {
             self.store.release_early(self.session, tag, mode);
             self.run.record(Entry::Done);
         }
-        Ok(())
+        Ok(result)
     }
 
     /// Locks a table that a nested statement reads, and its indexes.

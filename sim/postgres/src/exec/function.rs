@@ -20,7 +20,7 @@ use rowlock_sql_postgres::plan::types::zone::Zone;
 use super::{Exec, Stop};
 use crate::txn::two_phase::is_dummy_session;
 use crate::utility::role::SUPERUSER;
-use crate::{AdvisoryKey, Entry, LockMode, LockScope, Store, Tag, WaitPolicy, errors, pid};
+use crate::{AdvisoryKey, Entry, LockMode, LockScope, Store, Tag, WaitPolicy, errors};
 
 /// Returns the value of type `void`.
 fn void() -> Value {
@@ -105,18 +105,18 @@ impl Exec<'_> {
                 Ok(void())
             }),
             F::Sleep => self.sleep(args),
-            F::BackendPid => Ok(Value::Int(pid(self.session))),
+            F::BackendPid => Ok(Value::Int(self.store.pid(self.session))),
             F::TerminateBackend => self.signal(int(args, 0), terminated_error()),
             F::CancelBackend => self.signal(int(args, 0), errors::canceled_by_user()),
             F::BlockingPids => {
-                let of = session_for_pid(int(args, 0));
+                let of = self.store.session_with_pid(int(args, 0));
                 self.run.once_value(|| {
                     let blockers = of.map_or(Vec::new(), |s| blocking_pids(self.store, s));
                     Ok(Value::Array(blockers.into()))
                 })
             }
             F::SessionIsBlocked => {
-                let of = session_for_pid(int(args, 0));
+                let of = self.store.session_with_pid(int(args, 0));
                 let among = match args.get(1) {
                     Some(Value::Array(pids)) => Arc::clone(pids),
                     _ => [].into(),
@@ -174,6 +174,7 @@ impl Exec<'_> {
                 None => Value::Null,
             }),
             F::Catalog(function) => self.catalog_function(function, args),
+            F::Size(measure) => self.size(measure, args),
             F::IsInRecovery => Ok(Value::Bool(false)),
             F::Notify => self.pg_notify(args),
             F::NotificationQueueUsage => self
@@ -237,6 +238,7 @@ impl Exec<'_> {
             | F::Notify
             | F::RelationByName
             | F::ToRegclass
+            | F::Size(_)
             | F::Catalog(_) => {}
         }
         Ok(())
@@ -465,7 +467,7 @@ impl Exec<'_> {
     /// Implements `pg_terminate_backend` and `pg_cancel_backend`. Returns whether the target
     /// session exists.
     fn signal(&mut self, to: i64, error: DbError) -> Result<Value, Stop> {
-        let target = session_for_pid(to).filter(|s| s.0 < self.store.session_count());
+        let target = self.store.session_with_pid(to);
         if target == Some(self.session) {
             return Err(error.into());
         }
@@ -663,20 +665,19 @@ fn advance(sequence: &Sequence, last: i64) -> Result<i64, DbError> {
 
 /// Returns the PIDs of the sessions that block a session.
 fn blocking_pids(store: &Store, session: SessionId) -> Vec<Value> {
-    if session.0 >= store.session_count() || !store.is_waiting(session) {
+    if !store.is_waiting(session) {
         return Vec::new();
     }
     let blockers = store.blockers(session);
     // A prepared transaction has no backend process.
-    let process = |s: &SessionId| if is_dummy_session(*s) { 0 } else { pid(*s) };
+    let process = |s: &SessionId| {
+        if is_dummy_session(*s) {
+            0
+        } else {
+            store.pid(*s)
+        }
+    };
     blockers.iter().map(|s| Value::Int(process(s))).collect()
-}
-
-/// Returns the session that a PID denotes, whether or not it was ever opened.
-fn session_for_pid(of: i64) -> Option<SessionId> {
-    u8::try_from(of.checked_sub(pid(SessionId(0)))?)
-        .ok()
-        .map(SessionId)
 }
 
 fn advisory_key(args: &[Value]) -> AdvisoryKey {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_engine::clock;
 use rowlock_sql_postgres::plan::ddl::Ddl;
-use rowlock_sql_postgres::plan::expr::Expr;
+use rowlock_sql_postgres::plan::expr::{Expr, Function};
 use rowlock_sql_postgres::plan::query::{
     Body, Cte, CteBody, LockStrength, Query, RangeEntry, RangeKind, SubPlan,
 };
@@ -23,6 +23,8 @@ pub(crate) struct PlanInfo {
     pub(super) readers: Vec<u32>,
     /// The positions of the parameters that the statement reads.
     pub(super) params: BTreeSet<usize>,
+    /// The fields that it selects from parameters, as the positions of the parameter and the field.
+    pub(super) param_fields: BTreeSet<(usize, usize)>,
     /// Whether the statement reads system columns.
     pub(super) reads_system_columns: bool,
     /// Whether the statement builds an array from the rows of a subquery.
@@ -170,6 +172,14 @@ impl Visitor for Analyzer {
         match expr {
             Expr::Param(at) => {
                 self.info.params.insert(*at);
+            }
+            Expr::Call {
+                function: Function::RowField(field, _),
+                args,
+            } => {
+                if let [Expr::Param(at)] = args[..] {
+                    self.info.param_fields.insert((at, *field));
+                }
             }
             Expr::System { .. } => self.info.reads_system_columns = true,
             Expr::Const(value) => self.info.has_timestamp_constants |= value.has_finite_timestamp(),

@@ -70,6 +70,7 @@ impl Exec<'_> {
             }
         };
         self.fire_events()?;
+        self.check_size_use(plan, &[])?;
         if self.info.writes || self.nested_ran || matches!(plan.kind, PlanKind::Ddl(_)) {
             // The statement cannot block after this point, so this runs only once.
             self.store.advance_command(self.session);

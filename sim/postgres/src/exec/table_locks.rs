@@ -20,7 +20,7 @@ use super::{Exec, Stop};
 use crate::session::statement::Planned;
 use crate::storage::catalog::Schema;
 use crate::utility::control::lock_mode;
-use crate::{LockMode, RelId, Store, Tag};
+use crate::{LockMode, LockScope, RelId, StatementJournal, Store, Tag, WaitPolicy};
 
 /// How a statement reaches the server, which decides whether it can be cached.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +49,8 @@ pub(crate) enum CacheKey {
     FieldType(u128),
     /// The partition constraint of a table.
     PartitionConstraint(RelId),
+    /// The name of a table. See `Store::tracks_table_names`.
+    TableName(RelId),
 }
 
 /// Returns a hash that changes whenever one of the tables does, or gains or loses a child.
@@ -124,6 +126,14 @@ impl Store {
         is_same
     }
 
+    /// Records that the session has looked up the name of a table.
+    #[inline]
+    pub(crate) fn cache_table_name(&mut self, session: SessionId, table: RelId) {
+        if self.tracks_table_names {
+            self.set_cached(session, CacheKey::TableName(table), Some(0));
+        }
+    }
+
     pub(super) fn set_cached(
         &mut self,
         session: SessionId,
@@ -144,6 +154,40 @@ impl Exec<'_> {
     /// Locks the tables of a statement. `has_waited` tells whether it has requested them before.
     #[inline]
     pub(super) fn lock_plan(
+        &mut self,
+        planned: &Planned,
+        preparation: Preparation<'_>,
+        has_waited: bool,
+    ) -> Result<(), Stop> {
+        self.lock_listed_tables(planned, preparation, has_waited)?;
+        self.check_row_type_casts(&planned.plan)
+    }
+
+    /// Rejects a cast to the row type of a table that the session cannot lock now. The server waits
+    /// for that table unless the connection has cached the type, which depends on its whole history.
+    pub(super) fn check_row_type_casts(&mut self, plan: &Plan) -> Result<(), Stop> {
+        for &table in &plan.cast_row_types {
+            let tag = Tag::Relation(table);
+            if self.run.is_replaying() || !self.store.held_modes(self.session, tag).is_empty() {
+                continue;
+            }
+            let mode = LockMode::AccessShare;
+            let journal = &mut StatementJournal::new(self.session);
+            let scope = LockScope::Transaction;
+            if !self
+                .store
+                .lock(journal, tag, mode, scope, WaitPolicy::Skip)?
+            {
+                let feature = "a cast to the row type of a table that another session has locked";
+                return Err(DbError::unsupported(feature, None).into());
+            }
+            self.store.release_early(self.session, tag, mode);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn lock_listed_tables(
         &mut self,
         planned: &Planned,
         preparation: Preparation<'_>,
@@ -224,6 +268,7 @@ impl Exec<'_> {
         for lock in locks {
             self.check_materialized(lock)?;
             self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
+            self.store.cache_table_name(self.session, lock.table.id);
         }
         for lock in locks.iter().filter(|lock| lock.locks_indexes) {
             self.lock_indexes(&lock.table, lock_mode(lock.mode));

@@ -18,9 +18,9 @@ use super::settings::Settings;
 use super::state::BlockState;
 use super::statement::Parsed;
 use super::version;
+use crate::Postgres;
 use crate::storage::object::name;
 use crate::utility::role::SUPERUSER;
-use crate::{Postgres, pid};
 
 /// The names and values of settings.
 type SettingValues = Vec<(Arc<str>, Arc<str>)>;
@@ -283,7 +283,7 @@ impl Postgres {
         let notifications = std::mem::take(&mut unreported.notifications).into_iter();
         report.notifications = notifications
             .map(|message| Notification {
-                pid: pid(message.from) as i32,
+                pid: self.store.pid(message.from) as i32,
                 channel: message.channel,
                 payload: message.payload,
             })

@@ -227,6 +227,8 @@ pub struct SessionState {
     pub(crate) retained_stats: Option<RetainedStats>,
     /// The messages that have not been sent to the client, if it speaks the wire protocol.
     pub(crate) unreported: Option<Rc<Unreported>>,
+    /// The number of earlier connections that have had the ID of this session.
+    pub(crate) predecessors: u32,
 }
 
 impl Default for SessionState {
@@ -262,6 +264,7 @@ impl SessionState {
             notify: Rc::default(),
             retained_stats: None,
             unreported: None,
+            predecessors: 0,
         }
     }
 
@@ -298,6 +301,9 @@ impl SessionState {
     /// Adds all state that affects the session's future behavior to `digest`. Versions are
     /// identified by [`Store::rank`](crate::Store::rank), so that equal states have equal digests.
     pub fn digest(&self, world: &World<Object>, digest: &mut Digest) {
+        if self.predecessors > 0 {
+            self.predecessors.hash(digest);
+        }
         if let Some(error) = &self.terminated {
             digest.word(1);
             error.code.hash(digest);

@@ -180,6 +180,7 @@ impl Planned {
             analysis_lock_count: 0,
             cached_locks: None,
             generic_locks: Vec::new(),
+            cast_row_types: Default::default(),
             has_local_literal: false,
             cte_count: 0,
             is_deep: false,

@@ -1,11 +1,13 @@
 //! Small accessors and helpers on the store that the executor needs.
 
+use rowlock_engine::discovery;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Row, Value};
+use rowlock_model::{DbError, Row, Value};
 
 use super::journal::WaitingSnapshot;
 use super::object::{Key, Object, name};
 use super::write::UniqueState;
+use crate::exec::CacheKey;
 use crate::{
     Entry, LockMode, RelId, Snapshot, StatementJournal, Stop, Store, Suspended, Tag, Xid, conflicts,
 };
@@ -93,11 +95,38 @@ impl Store {
         let listed = listed.chars().filter_map(|c| u8::try_from(c).ok());
         for other in listed.map(SessionId) {
             if must_wait_for(self, other) {
+                if awaited == Awaited::Snapshots {
+                    self.check_catalog_snapshot(other)?;
+                }
                 self.wait_for_transaction(run.session, other);
                 return Err(run.suspend(Suspended::Unique(UniqueState)));
             }
         }
         run.record(Entry::Done);
+        Ok(())
+    }
+
+    /// Fails if it is unknown whether a blocked `LOCK TABLE` holds a snapshot. It takes one to look up
+    /// its table. A connection that has used the table needs none, until any `ANALYZE` of it.
+    fn check_catalog_snapshot(&mut self, session: SessionId) -> Result<(), DbError> {
+        let xact = self.xact(session);
+        let state = self.session(session);
+        let Some(Tag::Relation(table)) = xact.wait.as_ref().map(|wait| wait.tag) else {
+            return Ok(());
+        };
+        let snapshot = state.pending.as_ref().map(|p| p.journal.waiting_snapshot);
+        if !matches!(snapshot, Some(WaitingSnapshot::Catalog)) || !xact.snapshots.is_empty() {
+            return Ok(());
+        }
+        if state.cache.contains_key(&CacheKey::TableName(table)) {
+            let feature = "CREATE INDEX CONCURRENTLY while LOCK TABLE waits on a connection that \
+                           has used the table before";
+            return Err(DbError::unsupported(feature, None));
+        }
+        if self.tracks_only_observed && !self.tracks_table_names {
+            self.tracks_table_names = true;
+            discovery::record();
+        }
         Ok(())
     }
 
@@ -107,7 +136,7 @@ impl Store {
         let pending = self.session(session).pending.as_ref();
         match pending.map(|pending| pending.journal.waiting_snapshot) {
             Some(WaitingSnapshot::Statement) | None => true,
-            // A name that an earlier transaction has cached may be gone: autovacuum invalidates it.
+            // `check_catalog_snapshot` handles a name that an earlier transaction has cached.
             Some(WaitingSnapshot::Catalog) => {
                 self.held_modes(session, tag).is_empty() || !self.xact(session).snapshots.is_empty()
             }

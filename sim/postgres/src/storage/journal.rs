@@ -105,6 +105,10 @@ pub struct StatementJournal {
     pub(crate) waiting_snapshot: WaitingSnapshot,
     /// The `statement_timeout` with which the statement began, once it has changed a setting.
     pub(crate) statement_timeout_ms: Option<i64>,
+    /// Whether the statement has read the size of a table.
+    pub(crate) has_read_size: bool,
+    /// Whether a function that it calls has done so.
+    pub(crate) has_function_read_size: bool,
     entries: Vec<Entry>,
     cursor: usize,
     suspended: Option<Suspended>,
@@ -126,6 +130,8 @@ impl StatementJournal {
             session,
             waiting_snapshot: WaitingSnapshot::Statement,
             statement_timeout_ms: None,
+            has_read_size: false,
+            has_function_read_size: false,
             entries: Vec::new(),
             cursor: 0,
             suspended: None,
@@ -143,6 +149,8 @@ impl StatementJournal {
             session: owner,
             waiting_snapshot,
             statement_timeout_ms,
+            has_read_size,
+            has_function_read_size,
             entries,
             cursor,
             suspended,
@@ -155,6 +163,8 @@ impl StatementJournal {
         *owner = session;
         *waiting_snapshot = WaitingSnapshot::Statement;
         *statement_timeout_ms = None;
+        *has_read_size = false;
+        *has_function_read_size = false;
         *cursor = 0;
         *scans = 0;
         *scan = 0;

@@ -96,6 +96,9 @@ pub struct Store {
     pub(crate) deadlocks: Deadlocks,
     pub(crate) contention: TableContention,
     pub(crate) field_types: SeenFieldTypes,
+    /// Whether sessions record which table names they have cached. That distinguishes otherwise equal
+    /// states, so a search does it only once an index build has met a `LOCK TABLE`, and then starts again.
+    pub(crate) tracks_table_names: bool,
     /// The number of OIDs that the setup has assigned.
     pub(crate) setup_oids: u32,
     /// Whether any session had a timeout configured at the end of a statement.
@@ -206,6 +209,7 @@ impl Store {
             deadlocks: Deadlocks::default(),
             contention: TableContention::default(),
             field_types: SeenFieldTypes::default(),
+            tracks_table_names: false,
             setup_oids: 0,
             has_timers: false,
             is_clock_unbounded: false,

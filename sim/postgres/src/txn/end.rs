@@ -12,7 +12,7 @@ use crate::Store;
 use crate::session::state::{BlockState, PendingRequest, WaitReason};
 use crate::storage::object::name;
 
-/// Returns the process ID of a session, as reported by `pg_backend_pid()`.
+/// Returns the process ID of the first connection that has this session ID.
 pub fn pid(session: SessionId) -> i64 {
     server_ids::POSTGRES_PROCESS.start + i64::from(session.0)
 }
@@ -24,6 +24,28 @@ pub(crate) fn virtual_xid(session: SessionId) -> String {
 }
 
 impl Store {
+    /// Returns the process ID of a session, as reported by `pg_backend_pid()`. As on a server, the
+    /// IDs wrap around in the end, here after 4,000 connections with one session ID.
+    pub(crate) fn pid(&self, session: SessionId) -> i64 {
+        if session.0 >= self.session_count() {
+            return pid(session);
+        }
+        let range = server_ids::POSTGRES_LATER_PROCESS;
+        match self.session(session).predecessors {
+            0 => pid(session),
+            count => {
+                let number = i64::from(count) << u8::BITS | i64::from(session.0);
+                range.start + number % (range.end - range.start)
+            }
+        }
+    }
+
+    /// Returns the session that has a process ID, even if it has been terminated.
+    pub(crate) fn session_with_pid(&self, pid: i64) -> Option<SessionId> {
+        let mut sessions = (0..self.session_count()).map(SessionId);
+        sessions.find(|session| self.pid(*session) == pid)
+    }
+
     /// Commits the open transaction of a session.
     pub(crate) fn commit_block(&mut self, session: SessionId) {
         self.trace_locks();

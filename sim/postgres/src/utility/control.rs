@@ -812,8 +812,12 @@ impl Postgres {
             state.prepared = Rc::default();
         }
         if matches!(target, "ALL" | "PLANS") {
-            Rc::make_mut(&mut state.cache)
-                .retain(|key, _| matches!(key, CacheKey::PartitionConstraint(_)));
+            Rc::make_mut(&mut state.cache).retain(|key, _| {
+                matches!(
+                    key,
+                    CacheKey::PartitionConstraint(_) | CacheKey::TableName(_)
+                )
+            });
         }
         if matches!(target, "ALL" | "SEQUENCES") {
             state.generated = state.generated.discarded();

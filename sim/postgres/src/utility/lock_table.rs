@@ -127,6 +127,7 @@ impl Store {
                 if !is_granted {
                     return Err(errors::table_lock_not_available(&display_name).into());
                 }
+                self.cache_table_name(journal.session, table);
             }
         }
         Ok(())

@@ -7,6 +7,7 @@ use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, IndexKey, S
 use rowlock_sql_postgres::plan::ddl::AlterTable;
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use super::column::{check_new_constraint, check_nullable};
 use super::{EMPTY_SCOPE, resolve_foreign_key};
@@ -37,6 +38,7 @@ fn has_per_row_value(column: &Column) -> bool {
 }
 
 fn rename_column(table: &mut Table, column: usize, name: &Arc<str>) {
+    table.keep_not_null_names();
     let old = std::mem::replace(&mut table.columns[column].name, Arc::clone(name));
     for object in table.unmodeled.iter_mut().map(Arc::make_mut) {
         let names = object.columns.iter_mut().chain(&mut object.leading);
@@ -126,6 +128,7 @@ impl Exec<'_> {
             } => return self.attach(&table, partition.id, bound, indexes, foreign_keys),
             AlterTable::Detach { partition } => return self.detach(partition.id),
             AlterTable::DropTrigger { name } => table.triggers.retain(|t| t.name != *name),
+            AlterTable::RenameTrigger { from, to } => rename_trigger(&mut table, from, to),
             AlterTable::SetTrigger { name, enabled } => {
                 for trigger in &mut table.triggers {
                     if name.as_ref().is_none_or(|name| *name == trigger.name) {
@@ -151,6 +154,7 @@ impl Exec<'_> {
                 } else {
                     check_nullable(&table, *column)?;
                     table.columns[*column].not_null = false;
+                    table.columns[*column].not_null_name = None;
                     table
                         .checks
                         .retain(|check| check.not_null_column() != Some(*column));
@@ -204,6 +208,7 @@ impl Exec<'_> {
             AlterTable::RenameTable { name } => {
                 self.check_relation_exists(&table.schema, name, false)?;
                 self.reserve_name(NewName::Relation(&table.schema, name))?;
+                table.keep_not_null_names();
                 table.name = Arc::clone(name);
             }
         }
@@ -523,4 +528,17 @@ fn rename_constraint(table: &mut Table, from: &Arc<str>, to: &Arc<str>) {
         *name = Arc::clone(to);
     }
     table.checks.sort_by(|a, b| a.name.cmp(&b.name));
+}
+
+fn rename_trigger(table: &mut Table, from: &Arc<str>, to: &Arc<str>) {
+    for trigger in table.triggers.iter_mut().filter(|t| t.name == *from) {
+        trigger.name = Arc::clone(to);
+    }
+    for object in &mut table.unmodeled {
+        if object.kind == ObjectKind::Trigger && object.name == *from {
+            let object = Arc::make_mut(object);
+            object.name = Arc::clone(to);
+            object.description = format!("trigger {to} on {}", table.name).into();
+        }
+    }
 }

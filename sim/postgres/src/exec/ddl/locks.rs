@@ -481,6 +481,9 @@ impl Locks<'_> {
                         self.validate_key(table.id, key.parent);
                     }
                 }
+                AlterTable::RenameTrigger { .. } => {
+                    self.lock_all(&self.partitions(table.id), AccessExclusive);
+                }
                 AlterTable::RenameConstraint { from, .. } => {
                     let named = table.indexes.iter().filter(|index| index.name == *from);
                     self.lock_indexes(named, ShareUpdateExclusive);

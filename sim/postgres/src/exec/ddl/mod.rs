@@ -362,6 +362,7 @@ impl Exec<'_> {
                     | AlterTable::RenameConstraint { .. }
                     | AlterTable::AddTrigger(_)
                     | AlterTable::DropTrigger { .. }
+                    | AlterTable::RenameTrigger { .. }
                     | AlterTable::AddUnmodeled(_)
             )
         };

@@ -694,6 +694,7 @@ impl Exec<'_> {
                         }
                     };
                     exec.fire_events()?;
+                    exec.check_size_use(plan, &[])?;
                     Ok(count)
                 };
                 match mode {

@@ -20,6 +20,7 @@ use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
 
 use super::frame::{Datum, Frame, Record, Slot, SlotType, shared_columns};
 use super::{Origin, Planned};
+use crate::exec::field_types::argument_signature;
 use crate::exec::{Exec, Flow, Stop};
 
 /// The number of rows that a query loop fetches in its first batch and in later batches.
@@ -683,8 +684,11 @@ impl Exec<'_> {
         let owner = Some(frame.routine.id).filter(|id| id.0 != 0);
         let planned = self.plan_body_statement(&text.sql, (&variables, &types, &values), owner)?;
         // The server compiles a function separately for each trigger and list of argument types.
-        let copy = (text.span.end, &frame.trigger, &types[..frame.arg_count]);
-        self.check_field_types(&planned, &copy)?;
+        if !planned.field_uses.is_empty() {
+            let signature = argument_signature(&types[..frame.arg_count]);
+            self.check_field_types(&planned, &(text.span.end, &frame.trigger, signature))?;
+        }
+        self.check_size_use(&planned.plan, &types)?;
         Ok((planned, values))
     }
 
@@ -764,6 +768,7 @@ impl Exec<'_> {
             && let Some(expr) = as_simple_expr(query)
             && walk::volatility(expr) == Volatility::Immutable
         {
+            self.check_row_type_casts(&planned.plan)?;
             let outer = super::OuterScope {
                 params: &values,
                 outer: None,

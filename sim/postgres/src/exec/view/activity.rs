@@ -6,7 +6,7 @@ use rowlock_model::schedule::SessionId;
 use super::{DATABASE, DATABASE_OID};
 use crate::session::state::{BlockState, SessionState, WaitReason};
 use crate::txn::two_phase::is_dummy_session;
-use crate::{Store, Tag, pid};
+use crate::{Store, Tag};
 
 /// The maximum displayed query length in bytes: `track_activity_query_size` minus the terminator.
 const MAX_QUERY_LEN: usize = 1_023;
@@ -28,7 +28,7 @@ fn row(store: &Store, session: SessionId, is_reader: bool) -> Value {
     let mut row = vec![Value::Null; 22];
     row[0] = Value::Int(DATABASE_OID);
     row[1] = Value::text(DATABASE);
-    row[2] = Value::Int(pid(session));
+    row[2] = Value::Int(store.pid(session));
     row[4] = Value::Int(10);
     row[5] = Value::text("postgres");
     row[6] = state

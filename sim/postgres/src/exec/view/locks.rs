@@ -7,14 +7,15 @@ use super::DATABASE_OID;
 use crate::lock::{is_shared, mode_name};
 use crate::txn::end::virtual_xid;
 use crate::txn::two_phase::is_dummy_session;
-use crate::{AdvisoryKey, HeldLock, ReadLock, Store, Tag, pid};
+use crate::{AdvisoryKey, HeldLock, ReadLock, Store, Tag};
 
 /// Returns the rows of the view, in the server's order where that is defined.
 pub(super) fn rows(store: &Store) -> Vec<Value> {
     let locks = store.locks();
     let reads = store.read_locks();
     let held = locks.iter().map(|lock| heavyweight_lock_row(store, lock));
-    held.chain(reads.iter().map(predicate_lock_row)).collect()
+    held.chain(reads.iter().map(|lock| predicate_lock_row(store, lock)))
+        .collect()
 }
 
 fn int(n: u32) -> Value {
@@ -73,7 +74,7 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
         }
     });
     row[10] = Value::text(virtual_xid(store.originating_session(lock.session)));
-    row[11] = pid_value(lock.session, is_dummy_session(lock.session));
+    row[11] = pid_value(store, lock.session, is_dummy_session(lock.session));
     row[12] = Value::text(mode_name(lock.mode));
     row[13] = Value::Bool(lock.granted);
     row[14] = Value::Bool(lock.fast_path);
@@ -85,7 +86,7 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
     Value::Array(row.into())
 }
 
-fn predicate_lock_row(lock: &ReadLock) -> Value {
+fn predicate_lock_row(store: &Store, lock: &ReadLock) -> Value {
     let mut row = vec![Value::Null; 16];
     row[0] = Value::text(match (lock.page, lock.item) {
         (None, _) => "relation",
@@ -97,7 +98,7 @@ fn predicate_lock_row(lock: &ReadLock) -> Value {
     row[3] = lock.page.map_or(Value::Null, int);
     row[4] = lock.item.map_or(Value::Null, int);
     row[10] = Value::text(virtual_xid(lock.session));
-    row[11] = pid_value(lock.session, lock.is_prepared);
+    row[11] = pid_value(store, lock.session, lock.is_prepared);
     row[12] = Value::text("SIReadLock");
     row[13] = Value::Bool(true);
     row[14] = Value::Bool(false);
@@ -105,10 +106,10 @@ fn predicate_lock_row(lock: &ReadLock) -> Value {
 }
 
 /// Returns the `pid` column of a lock, which is NULL for a prepared transaction.
-fn pid_value(session: SessionId, is_prepared: bool) -> Value {
+fn pid_value(store: &Store, session: SessionId, is_prepared: bool) -> Value {
     if is_prepared {
         Value::Null
     } else {
-        Value::Int(pid(session))
+        Value::Int(store.pid(session))
     }
 }

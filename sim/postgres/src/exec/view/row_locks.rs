@@ -6,7 +6,7 @@ use rowlock_sql_postgres::plan::catalog::Relation;
 
 use super::decode_rows;
 use crate::exec::{Exec, Stop};
-use crate::{LockMode, LockedRow, errors, pid};
+use crate::{LockMode, LockedRow, Store, errors};
 
 impl Exec<'_> {
     /// Returns the result of `pgrowlocks` for the named table.
@@ -30,19 +30,21 @@ impl Exec<'_> {
         } = self;
         let recorded = run.once_value(|| {
             let rows = store.locked_rows(*session, snapshot, table.id);
-            Ok(Value::Array(rows.iter().map(row).collect()))
+            Ok(Value::Array(
+                rows.iter().map(|locked| row(store, locked)).collect(),
+            ))
         })?;
         Ok(decode_rows(recorded))
     }
 }
 
-fn row(locked: &LockedRow) -> Value {
+fn row(store: &Store, locked: &LockedRow) -> Value {
     let (page, item) = locked.ctid;
     let members = &locked.members;
     let ids = members.iter().map(|(xid, ..)| Value::Int(i64::from(xid.0)));
     let modes = members.iter().map(|(_, mode, _)| Value::text(*mode));
     let pids = members.iter().map(|(.., session)| match session {
-        Some(session) => Value::Int(pid(*session)),
+        Some(session) => Value::Int(store.pid(*session)),
         None => Value::Int(0),
     });
     Value::Array(

@@ -221,6 +221,7 @@ impl Binder<'_> {
         let mut new = NewTable::new((*table).clone());
         let mut actions = Vec::with_capacity(operations.len());
         for operation in operations {
+            self.reject_not_null_name(&new.table, operation, at)?;
             self.check_partitioned_constraint(&new.table, operation, *only)?;
             self.check_hierarchy(&new.table, operation, *only, at)?;
             let renames = matches!(operation, AlterTableOperation::RenameTable { .. });
@@ -448,13 +449,7 @@ impl Binder<'_> {
             return Ok(AlterTable::SetTrigger { name, enabled });
         }
         if !new.table.triggers.iter().any(|t| *t.name == *name) {
-            return Err(DbError::postgres(
-                "42704",
-                format!(
-                    "trigger \"{name}\" for table \"{}\" does not exist",
-                    new.table.name
-                ),
-            ));
+            return Err(super::trigger::undefined_trigger(&name, &new.table));
         }
         Ok(AlterTable::SetTrigger {
             name: Some(name.into()),

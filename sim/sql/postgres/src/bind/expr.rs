@@ -328,6 +328,9 @@ impl Binder<'_> {
             operator + 2 + rest.len() - rest.trim_start().len()
         });
         let declared = self.data_type(ty, named)?;
+        if let Type::Row(row) | Type::Array(&Type::Row(row)) = declared.ty {
+            self.cast_row_types.extend(self.catalog.row_type_owner(row));
+        }
         // Parse a numeric literal directly as a float, so that any magnitude is accepted.
         if let (ast::Expr::Value(value), Type::Float4 | Type::Float8) = (inner, declared.ty)
             && let ast::Value::Number(text, false) = &value.value

@@ -406,6 +406,8 @@ struct Binder<'c> {
     defined_names: Option<Vec<ViewReference>>,
     /// Whether the server analyzes the statement at each execution, rather than caching it.
     is_one_shot: bool,
+    /// See [`Plan::cast_row_types`].
+    cast_row_types: BTreeSet<RelationId>,
     /// See [`Plan::has_local_literal`].
     has_local_literal: bool,
 }
@@ -512,6 +514,7 @@ impl<'c> Binder<'c> {
             view_names: &[],
             defined_names: None,
             is_one_shot: false,
+            cast_row_types: BTreeSet::new(),
             has_local_literal: false,
         }
     }
@@ -586,6 +589,7 @@ impl Binder<'_> {
             analysis_lock_count,
             cached_locks,
             generic_locks,
+            cast_row_types: std::mem::take(&mut self.cast_row_types),
             has_local_literal: self.has_local_literal,
             cte_count: self.cte_count,
             is_deep: self.deepest > SHALLOW_DEPTH,

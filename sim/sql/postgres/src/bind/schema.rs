@@ -91,6 +91,9 @@ impl Binder<'_> {
                 None if *if_exists => (skipped(name), "ALTER SEQUENCE"),
                 None => return Err(missing(name)),
             },
+            SchemaStatement::RenameTrigger { name, table, to } => {
+                (self.rename_trigger(name, table, to)?, "ALTER TRIGGER")
+            }
             SchemaStatement::AttachIndex { parent, child } => {
                 (self.attach_index(parent, child)?, "ALTER INDEX")
             }

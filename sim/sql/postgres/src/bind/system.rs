@@ -10,7 +10,7 @@ use super::from::FromItem;
 use super::operator::{Candidate, Implementation, candidate};
 use super::{Binder, Typed, unsupported};
 use crate::plan::catalog::VirtualTable;
-use crate::plan::expr::catalog::{CatalogFunction, ObjectClass};
+use crate::plan::expr::catalog::{CatalogFunction, Measure, ObjectClass};
 use crate::plan::expr::function::Arithmetic;
 use crate::plan::expr::{Expr, Function, HostFunction, SetFunction};
 use crate::plan::query::{Body, Distinct, Query, RangeKind};
@@ -28,7 +28,7 @@ fn call(function: CatalogFunction, args: Vec<Expr>) -> Expr {
 /// Returns the overloads of a catalog function.
 pub(super) fn candidates(name: &str) -> Vec<Candidate> {
     use CatalogFunction as F;
-    use Type::{Bool, Int4, Int8, Name, NodeTree, Oid, RegClass, Text};
+    use Type::{Bool, Int4, Int8, Name, NodeTree, Oid, Text};
     let lookup = |kind| (Type::Reg(kind), F::Lookup(kind));
     let visible = |class| (Bool, F::IsVisible(class));
     let privilege = |class| (Bool, F::HasPrivilege(class));
@@ -82,11 +82,29 @@ pub(super) fn candidates(name: &str) -> Vec<Candidate> {
             BY_OID,
             (Text, F::Unmodeled("pg_get_statisticsobjdef_columns")),
         ),
-        "pg_relation_size" => (&[&[RegClass]], (Int8, F::Unmodeled("pg_relation_size"))),
-        _ => return Vec::new(),
+        "pg_size_pretty" => (&[&[Int8], &[Type::Numeric]], (Text, F::SizePretty)),
+        "pg_size_bytes" => (&[&[Text]], (Int8, F::SizeBytes)),
+        _ => return size_candidates(name),
     };
     let implementation = Implementation::Host(HostFunction::Catalog(function));
     let overload = |args: &&[Type]| candidate(args, result, implementation);
+    signatures.iter().map(overload).collect()
+}
+
+/// Returns the overloads of a function that measures the size of database objects.
+fn size_candidates(name: &str) -> Vec<Candidate> {
+    use Type::{Int8, Name, Oid, RegClass, Text};
+    const RELATION: &[&[Type]] = &[&[RegClass]];
+    let (signatures, measure): (&[&[Type]], _) = match name {
+        "pg_relation_size" => (&[&[RegClass], &[RegClass, Text]], Measure::Fork),
+        "pg_table_size" => (RELATION, Measure::Table),
+        "pg_indexes_size" => (RELATION, Measure::Indexes),
+        "pg_total_relation_size" => (RELATION, Measure::Total),
+        "pg_database_size" => (&[&[Name], &[Oid]], Measure::Database),
+        _ => return Vec::new(),
+    };
+    let implementation = Implementation::Host(HostFunction::Size(measure));
+    let overload = |args: &&[Type]| candidate(args, Int8, implementation);
     signatures.iter().map(overload).collect()
 }
 

@@ -410,7 +410,10 @@ impl Binder<'_> {
             let name = name.as_ref().map(ident);
             match option {
                 ColumnOption::Null => {}
-                ColumnOption::NotNull => new.table.columns[index].not_null = true,
+                ColumnOption::NotNull => {
+                    new.table.columns[index].not_null = true;
+                    new.table.columns[index].not_null_name = name.map(Arc::from);
+                }
                 ColumnOption::Default(tree) => {
                     let default =
                         self.default_or_record(&new.table.name, &new.table.columns[index], tree)?;
@@ -786,6 +789,7 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         name: name.into(),
         declared,
         not_null: false,
+        not_null_name: None,
         default: None,
         generated: None,
         collation: None,

@@ -1,4 +1,4 @@
-//! Binds `CREATE TRIGGER` and `DROP TRIGGER`.
+//! Binds `CREATE TRIGGER`, `ALTER TRIGGER` and `DROP TRIGGER`.
 
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -7,15 +7,17 @@ use rowlock_model::DbError;
 use sqlparser::ast;
 
 use super::ddl::bound_ddl;
-use super::from::name_offset;
+use super::from::{name_offset, undefined_relation};
 use super::names::{ExprContext, Level};
 use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
-use crate::parse::control::TableLockMode;
+use crate::parse::control::{RelationName, TableLockMode};
 use crate::parse::trigger;
+use crate::plan::TableLock;
 use crate::plan::catalog::{Relation, Table, Timing, Trigger};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
 use crate::plan::routine::RoutineId;
+use crate::plan::unmodeled::ObjectKind;
 
 /// The built-in trigger functions (manual, 9.29 "Trigger Functions").
 const BUILTIN_TRIGGER_FUNCTIONS: [&str; 3] = [
@@ -130,6 +132,15 @@ pub(super) fn duplicate_trigger(name: &str, table: &Table, problem: &str) -> DbE
         table.name
     );
     DbError::postgres("42710", message)
+}
+
+/// Returns 42704 for a trigger that a table does not have.
+pub(super) fn undefined_trigger(name: &str, table: &Table) -> DbError {
+    let message = format!(
+        "trigger \"{name}\" for table \"{}\" does not exist",
+        table.name
+    );
+    DbError::postgres("42704", message)
 }
 
 /// Returns the plan of a `DROP TRIGGER IF EXISTS` that only reports a missing object.
@@ -397,6 +408,65 @@ impl Binder<'_> {
         Ok(expr)
     }
 
+    /// Binds `ALTER TRIGGER .. RENAME TO`.
+    pub(super) fn rename_trigger(
+        &mut self,
+        from: &Arc<str>,
+        relation: &RelationName,
+        to: &Arc<str>,
+    ) -> Result<Ddl, DbError> {
+        let schema = relation.schema.as_deref();
+        let at = relation.position;
+        let table = match self.catalog.relation(schema, &relation.name) {
+            Some(Relation::Table(table)) if !table.is_type && table.materialized.is_none() => table,
+            Some(_) => return unsupported("ALTER TRIGGER on this kind of relation", at),
+            None => return Err(undefined_relation(schema, &relation.name)),
+        };
+        self.ddl_locks.push(TableLock {
+            table: Arc::clone(&table),
+            mode: TableLockMode::AccessExclusive,
+            locks_indexes: false,
+        });
+        if self.trigger_owner(&table, from).is_some() {
+            let message = format!(
+                "cannot rename trigger \"{from}\" on table \"{}\"",
+                table.name
+            );
+            return Err(DbError::postgres("0A000", message));
+        }
+        let has_trigger = |table: &Table, name: &Arc<str>| {
+            let mut objects = table.unmodeled.iter();
+            table.triggers.iter().any(|trigger| trigger.name == *name)
+                || objects.any(|o| o.kind == ObjectKind::Trigger && o.name == *name)
+        };
+        if !has_trigger(&table, from) {
+            return Err(undefined_trigger(from, &table));
+        }
+        // The partitions have copies of a row trigger, which are renamed with it.
+        let mut objects = table.unmodeled.iter();
+        let is_copied =
+            table.partitioned.is_some() && objects.any(|o| o.is_row_trigger && o.name == *from);
+        let owners = if is_copied {
+            super::descendants(self.catalog, &table)
+        } else {
+            vec![Arc::clone(&table)]
+        };
+        let is_taken =
+            |owner: &&Arc<Table>| has_trigger(owner, to) || self.trigger_owner(owner, to).is_some();
+        if let Some(owner) = owners.iter().find(is_taken).filter(|_| from != to) {
+            return Err(duplicate_trigger(to, owner, "already exists"));
+        }
+        // The constraint keeps the old name, by which `SET CONSTRAINTS` finds it.
+        let mut triggers = table.triggers.iter();
+        let is_constraint = triggers.any(|t| t.is_constraint && t.name == *from);
+        reject_if(is_constraint, "renaming a constraint trigger", at)?;
+        let actions = vec![AlterTable::RenameTrigger {
+            from: Arc::clone(from),
+            to: Arc::clone(to),
+        }];
+        Ok(Ddl::AlterTable { table, actions })
+    }
+
     /// Binds `DROP TRIGGER`.
     pub(super) fn drop_trigger(
         &mut self,
@@ -433,13 +503,7 @@ impl Binder<'_> {
             );
             return Err(DbError::postgres("2BP01", message));
         } else if !if_exists {
-            return Err(DbError::postgres(
-                "42704",
-                format!(
-                    "trigger \"{name}\" for table \"{}\" does not exist",
-                    table.name
-                ),
-            ));
+            return Err(undefined_trigger(&name, &table));
         } else {
             self.references
                 .add(&table, TableLockMode::AccessShare, false);

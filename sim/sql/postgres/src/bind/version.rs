@@ -4,7 +4,7 @@ use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast;
 
 use super::table::NewTable;
-use super::{Binder, error, reject_if, unsupported};
+use super::{Binder, error, ident, reject_if, unsupported};
 use crate::parse::newer::{VIRTUAL_MARKER, marked};
 use crate::plan::catalog::{Check, Table};
 use crate::plan::expr::Expr;
@@ -134,6 +134,38 @@ impl Binder<'_> {
             deparsed: Default::default(),
         });
         Ok(())
+    }
+
+    /// Rejects an action of `ALTER TABLE` that names the `NOT NULL` constraint of a column definition.
+    /// Such a constraint has a name since PostgreSQL 18, which the children of its table inherit.
+    pub(super) fn reject_not_null_name(
+        &self,
+        table: &Table,
+        operation: &ast::AlterTableOperation,
+        at: usize,
+    ) -> Result<(), DbError> {
+        use ast::AlterTableOperation::{DropConstraint, RenameConstraint, ValidateConstraint};
+        let (DropConstraint { name, .. }
+        | ValidateConstraint { name }
+        | RenameConstraint { old_name: name, .. }) = operation
+        else {
+            return Ok(());
+        };
+        let name = ident(name);
+        if !self.is_at_least(PostgresVersion::V18) || table.checks.iter().any(|c| *c.name == *name)
+        {
+            return Ok(());
+        }
+        // The server appends a number to a generated name that is taken.
+        let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
+        let mut own = (0..table.columns.len()).filter_map(|column| table.not_null_name(column));
+        let is_named = own.any(|own| *own == *name || *own == *stem);
+        reject_if(is_named, "naming the NOT NULL constraint of a column", at)?;
+        let mut parents = table
+            .parents
+            .iter()
+            .filter_map(|id| self.catalog.table(*id));
+        parents.try_for_each(|parent| self.reject_not_null_name(&parent, operation, at))
     }
 
     /// Returns the syntax error of servers older than `since`, at the first occurrence of `keyword`

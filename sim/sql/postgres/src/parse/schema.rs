@@ -47,6 +47,15 @@ pub enum SchemaStatement {
         /// The new name.
         to: Arc<str>,
     },
+    /// `ALTER TRIGGER .. RENAME TO`.
+    RenameTrigger {
+        /// The trigger.
+        name: Arc<str>,
+        /// Its table or view.
+        table: RelationName,
+        /// The new name.
+        to: Arc<str>,
+    },
     /// `ALTER INDEX .. ATTACH PARTITION`.
     AttachIndex {
         /// The index of the partitioned table.
@@ -137,6 +146,8 @@ pub(super) fn parse(
         Some(SchemaStatement::Refresh { name, populates })
     } else if tokens.eat_words(&["COMMENT", "ON"]) {
         comment(tokens)?
+    } else if tokens.eat_words(&["ALTER", "TRIGGER"]) {
+        alter_trigger(tokens).ok()
     } else if tokens.eat_word("ALTER") {
         alter(tokens).ok().flatten()
     } else {
@@ -335,6 +346,17 @@ fn alter(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> {
     }
     annotation.owner = Some(tokens.name()?.into());
     Ok(Some(SchemaStatement::Annotate(annotation)))
+}
+
+/// Parses the rest of `ALTER TRIGGER .. RENAME TO`.
+fn alter_trigger(tokens: &mut Tokens<'_>) -> Result<SchemaStatement, DbError> {
+    let name = tokens.name()?.into();
+    tokens.expect_word("ON")?;
+    let table = relation(tokens)?;
+    tokens.expect_word("RENAME")?;
+    tokens.expect_word("TO")?;
+    let to = tokens.name()?.into();
+    Ok(SchemaStatement::RenameTrigger { name, table, to })
 }
 
 fn alter_index(

@@ -36,6 +36,9 @@ pub struct Column {
     pub declared: DeclaredType,
     /// Whether the column is `NOT NULL`, directly or through a primary key.
     pub not_null: bool,
+    /// The name of that constraint since PostgreSQL 18, unless it follows from the current names of
+    /// the table and the column. See [`Table::not_null_name`].
+    pub not_null_name: Option<Arc<str>>,
     /// The default expression, already cast to the column's type and without column references. For
     /// serial and identity columns, this is a `nextval` call on `sequence`.
     pub default: Option<Expr>,
@@ -521,6 +524,27 @@ pub struct TableStats {
     pub is_small: bool,
     /// The statistics of each column. Empty if the table was never analyzed.
     pub columns: Arc<[Option<ColumnStats>]>,
+}
+
+/// Returns the name that the `NOT NULL` constraint of a column has since PostgreSQL 18, unless the
+/// column has none or it is among the table's checks.
+pub fn not_null_name(&self, at: usize) -> Option<Arc<str>> {
+    let column = &self.columns[at];
+    let is_check = self.checks.iter().any(|c| c.not_null_column() == Some(at));
+    let generated = || super::qualified::generated_name(&self.name, &column.name, "not_null");
+    (column.not_null && !column.dropped && !is_check).then(|| {
+        column
+            .not_null_name
+            .clone()
+            .unwrap_or_else(|| generated().into())
+    })
+}
+
+/// Stores the names of the `NOT NULL` constraints, which renaming a table or column does not change.
+pub fn keep_not_null_names(&mut self) {
+    for at in 0..self.columns.len() {
+        self.columns[at].not_null_name = self.not_null_name(at);
+    }
 }
 
 impl Table {

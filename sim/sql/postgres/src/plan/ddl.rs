@@ -305,6 +305,13 @@ pub enum AlterTable {
         /// The trigger name.
         name: Arc<str>,
     },
+    /// `ALTER TRIGGER .. RENAME TO`.
+    RenameTrigger {
+        /// The old name.
+        from: Arc<str>,
+        /// The new name.
+        to: Arc<str>,
+    },
     /// `ENABLE TRIGGER` and `DISABLE TRIGGER`.
     SetTrigger {
         /// The trigger name, or `None` for all user triggers.

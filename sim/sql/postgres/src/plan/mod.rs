@@ -30,6 +30,7 @@ pub mod qualified;
 pub mod query;
 pub mod routine;
 mod row_order;
+pub mod size_use;
 pub mod trigger;
 pub mod types;
 pub mod unmodeled;
@@ -125,6 +126,8 @@ pub struct Plan {
     /// The further locks that a generic plan would take, on the partitions that only the values of
     /// parameters exclude.
     pub generic_locks: Vec<TableLock>,
+    /// The tables to whose row types the statement casts. The server may lock each of them briefly.
+    pub cast_row_types: BTreeSet<catalog::RelationId>,
     /// Whether the value of a literal depends on the time zone in which the statement was analyzed.
     pub has_local_literal: bool,
     /// The number of common table expressions. Every [`query::CteId`] is less than this.

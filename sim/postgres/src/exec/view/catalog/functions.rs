@@ -15,7 +15,7 @@ use rowlock_sql_postgres::plan::{oid, undefined_relation};
 use super::objects::{self, DATABASE_OWNER, Relation};
 use super::server::{COLLATIONS, UTF8, version_index};
 use super::tables::{argument_types, modeled};
-use super::{Cell, DATABASE, definitions, unknown};
+use super::{Cell, DATABASE, definitions, sizes, unknown};
 use crate::exec::view::{view_id, view_name};
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::Schema;
@@ -238,6 +238,8 @@ fn call(
         F::Keywords => keywords(schema).into_value(),
         F::CurrentSchemas => current_schemas(schema, args.flag()).into_value(),
         F::HasPrivilege(class) => has_privilege(schema, role, class, args)?.into_value(),
+        F::SizePretty => sizes::pretty(&args.0[0]).into_value(),
+        F::SizeBytes => sizes::parse(args.text(0), schema.server_version)?.into_value(),
         F::Unmodeled(name) => return unknown(format!("the function {name}")),
     })
 }

@@ -15,6 +15,7 @@
 //! | `omitted` | the server's rows that are not generated, and the queries that ask for them |
 //! | `comments` | comments on objects other than tables and columns |
 //! | `definitions` | `pg_get_indexdef` and the other functions that reconstruct SQL |
+//! | `sizes` | `pg_relation_size` and the other functions for sizes |
 //! | `functions` | the remaining catalog functions, and the object identifier types |
 
 /// Defines a catalog. `$objects` lists one `$row` per row, and each column has a name, a type and an
@@ -54,6 +55,7 @@ mod objects;
 mod omitted;
 mod server;
 mod settings;
+mod sizes;
 mod tables;
 mod views;
 

@@ -604,12 +604,10 @@ pub(super) fn constraints<'a>(schema: &Schema, table: &'a Table) -> Vec<Constrai
     use ConstraintKind as Kind;
     let mut named: Vec<(Arc<str>, Kind<'a>)> = Vec::new();
     // Since PostgreSQL 18, `NOT NULL` on a column is a constraint with a generated name.
-    for (at, column) in table.columns.iter().enumerate() {
-        let is_named = table.checks.iter().any(|c| c.not_null_column() == Some(at));
-        let is_listed = schema.server_version >= PostgresVersion::V18 && !column.dropped;
-        if is_listed && column.not_null && !is_named {
-            let name = format!("{}_{}_not_null", table.name, column.name);
-            named.push((name.into(), Kind::NotNull(at, true)));
+    if schema.server_version >= PostgresVersion::V18 {
+        for at in 0..table.columns.len() {
+            let name = table.not_null_name(at);
+            named.extend(name.map(|name| (name, Kind::NotNull(at, true))));
         }
     }
     for check in &table.checks {

@@ -22,6 +22,21 @@ pub enum ObjectClass {
     Role,
 }
 
+/// What a function for the size of database objects measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Measure {
+    /// `pg_relation_size`: one fork of a relation.
+    Fork,
+    /// `pg_table_size`: a relation with its TOAST table.
+    Table,
+    /// `pg_indexes_size`.
+    Indexes,
+    /// `pg_total_relation_size`: a relation with its TOAST table and its indexes.
+    Total,
+    /// `pg_database_size`.
+    Database,
+}
+
 /// A function that reads the system catalogs. One that returns a set returns it as an array.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CatalogFunction {
@@ -80,6 +95,10 @@ pub enum CatalogFunction {
     CurrentSchemas,
     /// `has_table_privilege` and its relatives, and `pg_has_role`.
     HasPrivilege(ObjectClass),
+    /// `pg_size_pretty`.
+    SizePretty,
+    /// `pg_size_bytes`.
+    SizeBytes,
     /// The named function, which is unsupported only if it is evaluated. Catalog queries call such
     /// functions on kinds of objects that most databases do not have.
     Unmodeled(&'static str),

@@ -619,6 +619,8 @@ pub enum HostFunction {
     TimeOrderedUuid,
     /// `gen_random_bytes(count)` of the extension `pgcrypto`.
     RandomBytes,
+    /// `pg_relation_size` and its relatives.
+    Size(catalog::Measure),
 }
 
 /// The volatility category of a function.

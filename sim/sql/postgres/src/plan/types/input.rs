@@ -110,11 +110,43 @@ fn boolean(text: &str) -> Option<bool> {
     None
 }
 
+/// Returns the error for text that is not a plain decimal number. Since version 16, the server
+/// accepts underscores between digits, as in `1_000`, and other bases, as in `0x1F`.
+fn invalid_number(ty: Type, text: &str) -> DbError {
+    let trimmed = text.trim();
+    let unsigned = trimmed.strip_prefix(['-', '+']).unwrap_or(trimmed);
+    let lower = unsigned.to_ascii_lowercase();
+    let is_number = |text: &str, radix: u32| {
+        let mut groups = text.split('_');
+        groups.all(|group| !group.is_empty() && group.chars().all(|c| c.is_digit(radix)))
+    };
+    let has_base = [("0x", 16), ("0o", 8), ("0b", 2)]
+        .iter()
+        .any(|(prefix, radix)| {
+            let digits = lower.strip_prefix(prefix);
+            digits.is_some_and(|d| is_number(d.strip_prefix('_').unwrap_or(d), *radix))
+        });
+    let has_underscores = lower.contains('_')
+        && match ty {
+            Type::Int2 | Type::Int4 | Type::Int8 => is_number(&lower, 10),
+            Type::Numeric => {
+                let mut parts = lower.split(['.', 'e', '+', '-']);
+                parts.all(|part| part.is_empty() || is_number(part, 10))
+            }
+            _ => false,
+        };
+    if has_base || has_underscores {
+        DbError::unsupported("a number with underscores or in another base", None)
+    } else {
+        invalid(ty, text)
+    }
+}
+
 fn integer(text: &str, ty: Type) -> Result<i64, DbError> {
     let trimmed = text.trim();
     let digits = trimmed.strip_prefix(['-', '+']).unwrap_or(trimmed);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(invalid(ty, text));
+        return Err(invalid_number(ty, text));
     }
     trimmed
         .parse::<i64>()
@@ -137,7 +169,7 @@ fn float(text: &str, ty: Type) -> Result<f64, DbError> {
     if !named && !looks_numeric {
         return Err(invalid(ty, text));
     }
-    let value: f64 = lower.parse().map_err(|_| invalid(ty, text))?;
+    let value: f64 = lower.parse().map_err(|_| invalid_number(ty, text))?;
     let value = match ty {
         Type::Float4 => lower.parse::<f32>().map_or(value, f64::from),
         _ => value,
@@ -159,7 +191,7 @@ fn float(text: &str, ty: Type) -> Result<f64, DbError> {
 /// Returns 22P02 for invalid syntax, and `unsupported` for NaN, infinity and more than 28 digits.
 pub fn decimal(text: &str) -> Result<Decimal, DbError> {
     let trimmed = text.trim();
-    let bad = || invalid(Type::Numeric, text);
+    let bad = || invalid_number(Type::Numeric, text);
     let unsigned = trimmed.strip_prefix(['-', '+']).unwrap_or(trimmed);
     match unsigned.to_ascii_lowercase().as_str() {
         "nan" | "inf" | "infinity" => {
