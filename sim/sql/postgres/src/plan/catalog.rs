@@ -526,28 +526,28 @@ pub struct TableStats {
     pub columns: Arc<[Option<ColumnStats>]>,
 }
 
-/// Returns the name that the `NOT NULL` constraint of a column has since PostgreSQL 18, unless the
-/// column has none or it is among the table's checks.
-pub fn not_null_name(&self, at: usize) -> Option<Arc<str>> {
-    let column = &self.columns[at];
-    let is_check = self.checks.iter().any(|c| c.not_null_column() == Some(at));
-    let generated = || super::qualified::generated_name(&self.name, &column.name, "not_null");
-    (column.not_null && !column.dropped && !is_check).then(|| {
-        column
-            .not_null_name
-            .clone()
-            .unwrap_or_else(|| generated().into())
-    })
-}
-
-/// Stores the names of the `NOT NULL` constraints, which renaming a table or column does not change.
-pub fn keep_not_null_names(&mut self) {
-    for at in 0..self.columns.len() {
-        self.columns[at].not_null_name = self.not_null_name(at);
-    }
-}
-
 impl Table {
+    /// Returns the name that the `NOT NULL` constraint of a column has since PostgreSQL 18, unless the
+    /// column has none or it is among the table's checks.
+    pub fn not_null_name(&self, at: usize) -> Option<Arc<str>> {
+        let column = &self.columns[at];
+        let is_check = self.checks.iter().any(|c| c.not_null_column() == Some(at));
+        let generated = || super::qualified::generated_name(&self.name, &column.name, "not_null");
+        (column.not_null && !column.dropped && !is_check).then(|| {
+            column
+                .not_null_name
+                .clone()
+                .unwrap_or_else(|| generated().into())
+        })
+    }
+
+    /// Stores the names of the `NOT NULL` constraints, which renaming a table or column does not change.
+    pub fn keep_not_null_names(&mut self) {
+        for at in 0..self.columns.len() {
+            self.columns[at].not_null_name = self.not_null_name(at);
+        }
+    }
+
     /// Returns the columns of the table's row type.
     pub fn row_type_columns(&self) -> Arc<[OutputColumn]> {
         let columns = self.columns.iter().filter(|c| !c.dropped);
