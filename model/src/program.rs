@@ -1,5 +1,7 @@
 //! The settings and the reports of an unmodified program that runs as a process.
 
+use std::sync::Arc;
+
 use crate::{Column, QueryResult, Row, Value};
 
 /// The name of the step in which a program reports an event, and of the event that monitors get.
@@ -47,6 +49,15 @@ pub fn coarse_time(micros: i64) -> i64 {
 pub struct Supervision {
     /// Whether it may connect to addresses other than Rowlock's.
     pub allow_network: bool,
+}
+
+/// Something that a program has done outside the database, and that the pattern of a property may match.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reported {
+    /// The program has reported this line.
+    Line(Arc<str>),
+    /// The program has made the HTTP call with this description.
+    Call(Arc<str>),
 }
 
 /// Presents a reported line as the result of a step, so that properties can refer to it. The one row

@@ -1,6 +1,6 @@
 //! The result of an exploration: its verdict, counterexample, bounds and statistics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use crate::live::LiveCounts;
 use crate::note::Note;
 use crate::number::with_separators;
 use crate::plan::PlanCoverage;
+use crate::program::Reported;
 use crate::property::Property;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
@@ -251,6 +252,10 @@ pub struct Counts {
     /// [episodes](crate::live).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<Box<LiveCounts>>,
+    /// The distinct events of the programs. The pipeline compares them with the patterns of the properties at
+    /// the end of a check, and then discards them.
+    #[serde(skip)]
+    pub reported: BTreeSet<Reported>,
 }
 
 impl Counts {

@@ -3,6 +3,7 @@
 
 use rowlock_model::fault::{FailureOutcome, FaultKind, FaultRow, FaultTable, Orders, RowNote};
 use rowlock_model::scope::{counted, first_polls};
+use rowlock_scenarios::Case;
 
 use crate::{Bounds, IncompleteReason, Note, Setting, Verdict};
 
@@ -104,11 +105,12 @@ pub(crate) fn pass(table: &FaultTable) -> Verdict {
 }
 
 /// Returns the verdict `incomplete` if no run had some kind of fault that the table has a row for, or if a
-/// row is [unknown](FaultRow::is_unknown). In the first case, a note names the faults of `bounds` with which
-/// the check would pass.
-pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict, Option<Note>)> {
+/// row is [unknown](FaultRow::is_unknown). A fault that [cannot apply](FaultRow::is_inapplicable) is required only
+/// if the user has named it. Unless some run has cast doubt on the programs, a note names the faults with which
+/// `case` would pass.
+pub(crate) fn shortfall(table: &FaultTable, case: &Case) -> Option<(Verdict, Option<Note>)> {
     let missing = kinds(table, |row| {
-        !row.is_checked() && !row.is_inapplicable() && !row.is_unknown()
+        !row.is_checked() && !row.is_unknown() && (case.live.names_faults || !row.is_inapplicable())
     });
     let unknown = table.rows.iter().filter(|row| row.is_unknown());
     let unknown = Vec::from_iter(unknown.map(|row| row.fault.map_or("none", FaultKind::name)));
@@ -119,17 +121,29 @@ pub(crate) fn shortfall(table: &FaultTable, bounds: &Bounds) -> Option<(Verdict,
     if !unknown.is_empty() {
         reasons.push(format!("the result is unknown for `{}`", unknown.join(",")));
     }
-    let advice = (!missing.is_empty() && unknown.is_empty())
-        .then(|| advice_on_unchecked("to accept what was checked, ", table, bounds));
+    let has_doubt = |row: &FaultRow| row.is_unknown() && !lacks_only_runs(row);
+    let advice = (!table.rows.iter().any(has_doubt))
+        .then(|| advice_on_unchecked("to accept what was checked, ", table, &case.bounds));
     let reason = format!("nothing was violated, but {}", reasons.join(", and "));
     (!reasons.is_empty()).then(|| (Verdict::stopped(reason), advice))
 }
 
-/// Continues `lead` with the advice to allow only those faults of `bounds` that some run has had.
+/// Returns whether the result of a fault is unknown only because it has not struck at all core points.
+fn lacks_only_runs(row: &FaultRow) -> bool {
+    let mut rest = FaultRow {
+        fault: row.fault,
+        notes: row.notes.clone(),
+        ..FaultRow::default()
+    };
+    rest.notes.remove(&RowNote::MissingCorePoints);
+    row.fault.is_some() && row.is_unknown() && !rest.is_unknown()
+}
+
+/// Continues `lead` with the advice to allow only those faults of `bounds` that have been checked.
 pub(crate) fn advice_on_unchecked(lead: &str, table: &FaultTable, bounds: &Bounds) -> Note {
     advice_to_omit(
         lead.to_owned(),
-        &kinds(table, |row| !row.is_checked()),
+        &kinds(table, |row| !row.is_checked() || lacks_only_runs(row)),
         bounds,
     )
 }
@@ -142,9 +156,11 @@ mod tests {
     use super::*;
 
     fn all_faults() -> Bounds {
-        Bounds::default()
-            .with_faults("delay,crash,drop=2,kill")
-            .unwrap()
+        named_faults().bounds
+    }
+
+    fn named_faults() -> Case {
+        crate::episodes::series::tests::case("bounds.faults = 'delay,crash,drop=2,kill'")
     }
 
     /// Returns the table of a queue in which the runs without a fault and those with `checked` have passed.
@@ -216,8 +232,8 @@ mod tests {
 
     #[test]
     fn a_fault_that_never_struck_rules_out_a_pass() {
-        assert_eq!(shortfall(&table(&FaultKind::ALL), &all_faults()), None);
-        let (verdict, note) = shortfall(&table(&[Delay, Kill]), &all_faults()).unwrap();
+        assert_eq!(shortfall(&table(&FaultKind::ALL), &named_faults()), None);
+        let (verdict, note) = shortfall(&table(&[Delay, Kill]), &named_faults()).unwrap();
         assert!(!verdict.is_clean_sample());
         let note = note.unwrap();
         assert!(note.to_string().contains("\"delay,kill\""), "{note}");
@@ -228,13 +244,18 @@ mod tests {
         let mut table = table(&FaultKind::ALL);
         let crashes = table.row(Some(Crash));
         crashes.add_note(RowNote::MissingCorePoints, String::new());
-        let (verdict, advice) = shortfall(&table, &all_faults()).unwrap();
+        let (verdict, advice) = shortfall(&table, &named_faults()).unwrap();
         assert!(
             verdict
                 .to_string()
                 .ends_with("the result is unknown for `crash`"),
             "{verdict}"
         );
-        assert_eq!(advice, None);
+        let advice = advice.unwrap().to_string();
+        assert!(advice.contains("\"delay,drop=2,kill\""), "{advice}");
+
+        let crashes = table.row(Some(Crash));
+        crashes.add_note(RowNote::SuspectedLoss, String::new());
+        assert_eq!(shortfall(&table, &named_faults()).unwrap().1, None);
     }
 }

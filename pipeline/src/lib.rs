@@ -9,6 +9,7 @@
 //! * `backend` hides whether a simulator or a real server searches the case.
 //! * `simulation` runs the stages of a check on a simulator.
 //! * `episodes` divides a budget among the episodes of workers, on either backend.
+//! * `events` notices an event that was meant for a property, but does not match its pattern.
 //! * `fixes` derives changes that may remove a violation, and tries them.
 //! * `saved_order` repeats the run of an earlier violation.
 //! * `shard` divides a check among several machines, and merges the results.
@@ -18,6 +19,7 @@ mod backend;
 pub mod baseline;
 mod database;
 mod episodes;
+mod events;
 mod failure;
 mod fault_table;
 mod fixes;

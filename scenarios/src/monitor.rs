@@ -165,7 +165,7 @@ impl EventMonitor {
     }
 
     /// Returns the number that an event has where the pattern has `{n}`.
-    fn job_of(&self, event: &PropertyEvent) -> Option<u32> {
+    pub fn job_of(&self, event: &PropertyEvent) -> Option<u32> {
         let (start, end) = self.job_word()?.split_once(JOB_PLACEHOLDER)?;
         let word = event.per.as_ref()?.as_str()?;
         word.strip_prefix(start)?.strip_suffix(end)?.parse().ok()

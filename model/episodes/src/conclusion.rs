@@ -137,6 +137,7 @@ pub(crate) fn conclude(
     counts.transitions = tally.steps;
     counts.program_runs = testbed.counts().program_runs;
     counts.live = Some(Box::new(live));
+    counts.reported = tally.reported;
     let mut found = Exploration::new(verdict, testbed.scope());
     found.counts = counts;
     found.notes = notes;

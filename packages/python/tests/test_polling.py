@@ -38,7 +38,7 @@ while True:
     [
         ("locked", "--faults none --budget 5000", 0, "none once"),
         pytest.param("locked", "--faults crash", 0, "crash twice", marks=pytest.mark.long),
-        ("locked", "--faults kill --budget 5000", 0, "kill does not apply"),
+        ("locked", "--faults kill --budget 5000", 3, "kill does not apply"),
         ("locked", "--faults none --budget 1", 3, "the budget has run out"),
         ("racy", "--faults none", 1, "none TWICE"),
         ("dropping", "--faults none", 1, "none NEVER"),

@@ -33,7 +33,9 @@ use crate::simulation::coverage::vacuous_hint;
 use crate::simulation::listener::Stage;
 use crate::simulation::meter::{self, Meter};
 use crate::simulation::next::{FIRST_WAKEUPS, LAST_WAKEUPS};
-use crate::{Counts, Exploration, Granularity, Note, Progress, Setting, Verdict, Violation};
+use crate::{
+    Counts, Exploration, Granularity, Note, Progress, Setting, Verdict, Violation, events,
+};
 
 /// The number of runs allowed for trying one candidate fix is `RUNS.0 + RUNS.1 * n`, where `n` is
 /// the number of runs of the search that found the violation. All candidates together may use
@@ -414,6 +416,7 @@ impl<'a> Server<'a> {
         Claim {
             case: &self.requested,
             has_left_simulator,
+            has_workers: self.wakeups.is_some() || self.requested.has_contract(),
             lacks_feature: lacks_preemptions || !self.searched.left_out.is_empty(),
             exhausted,
         }
@@ -581,7 +584,10 @@ impl Backend for Server<'_> {
         let mut lack_of_episodes = None;
         if let Some(meter) = meter.as_ref().filter(|_| has_workers) {
             match self.check_workers(meter, &on_run)? {
-                Ok(attempt) => return Ok(attempt),
+                Ok(mut attempt) => {
+                    events::review(selected.scenario, &self.original, &mut attempt);
+                    return Ok(attempt);
+                }
                 Err(reason) => lack_of_episodes = self.announce_missing_rows(&reason),
             }
         }
@@ -612,10 +618,14 @@ impl Backend for Server<'_> {
             found.notes.splice(0..0, lack_of_episodes);
         }
         self.result = Some(result);
-        Ok(Attempt {
+        let mut attempt = Attempt {
             conditions: self.conditions().unwrap_or_default(),
             ..self.outcome(found).into()
-        })
+        };
+        if saved_order.is_none() {
+            events::review(selected.scenario, &self.original, &mut attempt);
+        }
+        Ok(attempt)
     }
 
     fn reason(&self, problem: &Diagnostic) -> Reason {

@@ -5,14 +5,14 @@
 //! budget. The table of faults shows each of these limits, and the verdict follows from the table.
 
 use rowlock_model::Dialect;
-use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
+use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders, RowNote};
 use rowlock_model::work::Budget;
 use rowlock_real::search::{FaultCoverage, UNSEARCHED_WAKEUPS};
 use rowlock_scenarios::scenario::When;
 
 use crate::run::Case;
 use crate::simulation::conclusion::SUGGESTED_GROWTH;
-use crate::{Exploration, IncompleteReason, Note, Setting, Verdict, fault_table};
+use crate::{Exploration, Note, Setting, Verdict, fault_table};
 
 /// Returns why a kind of fault cannot strike programs on `database`, if it cannot.
 pub(super) fn inapplicability(kind: FaultKind, database: Dialect) -> Option<&'static str> {
@@ -24,6 +24,16 @@ pub(super) fn inapplicability(kind: FaultKind, database: Dialect) -> Option<&'st
             Some("a SQLite file has no server that could terminate a session")
         }
         _ => None,
+    }
+}
+
+/// Marks the rows of the faults that `case` allows, but that cannot strike its database.
+pub(super) fn note_inapplicable(table: &mut FaultTable, case: &Case) {
+    for kind in case.bounds.faults() {
+        if let Some(reason) = inapplicability(kind, case.database) {
+            let row = table.row(Some(kind));
+            row.add_note(RowNote::NoServer, reason.to_owned());
+        }
     }
 }
 
@@ -94,6 +104,8 @@ pub(super) struct Claim<'a> {
     pub(super) case: &'a Case,
     /// Whether Rowlock has chosen the server, although the simulator would have injected every fault.
     pub(super) has_left_simulator: bool,
+    /// Whether the programs are workers, whose episodes would have injected every fault if the server allowed any.
+    pub(super) has_workers: bool,
     /// Whether something other than a fault could not be explored, such as a built-in check.
     pub(super) lacks_feature: bool,
     /// The budget, if it has ended the search.
@@ -101,11 +113,18 @@ pub(super) struct Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// Returns whether the check must not pass unless it has covered this kind of fault.
+    /// Returns whether the check must not pass unless it has covered this kind of fault. A user who has chosen a
+    /// real server for programs that exit has asked for a search without timers, and so without the default delay.
     fn requires(&self, kind: FaultKind) -> bool {
         let live = &self.case.live;
-        self.has_left_simulator
-            || (live.names_faults && !(kind == FaultKind::Delay && live.implies_delay))
+        let is_named = live.names_faults && !(kind == FaultKind::Delay && live.implies_delay);
+        if inapplicability(kind, self.case.database).is_some() {
+            return is_named;
+        }
+        is_named
+            || self.has_left_simulator
+            || self.has_workers
+            || obstacle(kind, self.case.database).is_none()
     }
 
     /// Returns the reasons for which required kinds of faults cannot be injected.
@@ -116,6 +135,8 @@ impl Claim<'_> {
             .faults()
             .into_iter()
             .filter(|kind| self.requires(*kind));
+        // The row of a fault that cannot apply has its own note.
+        let required = required.filter(|kind| inapplicability(*kind, self.case.database).is_none());
         let mut reasons =
             Vec::from_iter(required.filter_map(|kind| obstacle(kind, self.case.database)));
         reasons.dedup();
@@ -128,6 +149,7 @@ impl Claim<'_> {
         let bounds = &self.case.bounds;
         let mut table = fault_table::empty(bounds, self.case.has_contract());
         table.add(coverage.table.clone());
+        note_inapplicable(&mut table, self.case);
         for job in unfinished_jobs(coverage) {
             table.row(Some(job.blamed)).orders = Orders::Unsearched;
             found.notes.push(Note::coverage(format!(
@@ -153,12 +175,12 @@ impl Claim<'_> {
                 "a job may be lost even without a fault, since {text}"
             )));
         }
-        if self.has_left_simulator
-            && self.case.has_contract()
-            && !uninjectable_faults(self.case).is_empty()
-        {
+        let is_hopeless = uninjectable_faults(self.case)
+            .into_iter()
+            .any(|kind| self.requires(kind));
+        if self.has_workers && is_hopeless {
             // No budget would let this check pass. A table has its own advice on the faults.
-            if found.faults.rows.is_empty() {
+            if found.faults.rows.is_empty() && found.verdict.violation().is_none() {
                 let lead = "to check only the faults that this server can inject, ";
                 let faults = with_injectable_faults(self.case).bounds.fault_list();
                 let advice = Note::hint(lead).setting_to(Setting::Faults, &faults, "");
@@ -184,26 +206,23 @@ impl Claim<'_> {
             let clause = "later repetitions of a job not checked";
             found.scope.omissions.insert(clause.to_owned());
         }
-        // The clock of this server cannot be advanced, so even a correct queue leaves a job unfinished
-        // there if it waits for a lease.
-        let unfinished = unfinished_jobs(coverage);
-        let is_undecidable = |kind| unfinished.iter().any(|job| job.blamed == kind);
-        let is_checkable = |kind| obstacle(kind, case.database).is_none() && !is_undecidable(kind);
         let mut unchecked = table
             .rows
             .iter()
             .filter(|row| !row.is_checked())
             .filter_map(|row| row.fault);
-        let is_short = unchecked.any(|kind| self.requires(kind) || is_checkable(kind));
+        let is_short = unchecked.any(|kind| self.requires(kind));
         // Without a contract, the scope of `holds` says that the default delay was not injected.
         let is_proved = |row: &FaultRow| {
             row.orders == Orders::All
                 || (row.fault == Some(FaultKind::Delay) && !table.has_contract)
         };
         if let Some((mut verdict, mut advice)) =
-            fault_table::shortfall(&table, &case.bounds).filter(|_| is_short)
+            fault_table::shortfall(&table, case).filter(|_| is_short)
         {
-            if let Some(job) = unfinished.first() {
+            // The clock of this server cannot be advanced, so even a correct queue leaves a job unfinished
+            // there if it waits for a lease.
+            if let Some(job) = unfinished_jobs(coverage).first() {
                 verdict =
                     Verdict::stopped(format!("a job was left unfinished after {}", job.cause));
                 let lead = "that job is lost unless your queue takes it back later, as with a lease; \
@@ -215,11 +234,6 @@ impl Claim<'_> {
             found.notes.extend(advice);
         } else if !is_complete || !table.rows.iter().all(is_proved) {
             found.verdict = fault_table::pass(&table);
-            if let Verdict::Incomplete(IncompleteReason::NoViolation(headline)) = &mut found.verdict
-                && let Some(job) = unfinished.first()
-            {
-                *headline += &format!("; {} may lose a job", job.cause);
-            }
         }
         if table.has_contract || found.verdict != Verdict::Holds {
             found.faults = table;
@@ -289,6 +303,7 @@ mod tests {
         let claim = Claim {
             case: &case,
             has_left_simulator: false,
+            has_workers: true,
             lacks_feature: false,
             exhausted: None,
         };
@@ -333,6 +348,7 @@ mod tests {
             let claim = Claim {
                 case: &case,
                 has_left_simulator,
+                has_workers: true,
                 lacks_feature: false,
                 exhausted: Some(Budget::Steps(2_000)),
             };
@@ -344,25 +360,42 @@ mod tests {
         assert!(!hopeless.contains("to search further"), "{hopeless}");
         assert!(hopeless.contains("\"crash,drop\""), "{hopeless}");
         assert!(advice(queue("crash"), true).contains("to search further"));
-        assert!(advice(workers(CONTRACT), false).contains("to search further"));
+        assert_eq!(advice(workers(CONTRACT), false), hopeless);
     }
 
     #[test]
-    fn a_fault_that_cannot_be_injected_is_excused_unless_it_was_named() {
-        assert!(conclude(&[], false).verdict.is_clean_sample());
-        assert!(!conclude(&[], true).verdict.is_clean_sample());
+    fn a_fault_that_cannot_be_injected_rules_out_a_pass() {
+        for names_faults in [false, true] {
+            let found = conclude(&[], names_faults);
+            let reason = "nothing was violated, but no run had a terminated session";
+            assert_eq!(found.verdict, Verdict::stopped(reason));
+            let advice = found.notes.last().unwrap().to_string();
+            assert!(advice.contains("\"crash,drop\""), "{advice}");
+        }
     }
 
     #[test]
-    fn an_unfinished_job_is_excused_because_no_lease_can_expire() {
+    fn only_workers_need_the_default_delay_on_a_server_that_the_user_has_chosen() {
+        let case = workers("");
+        let requires_delay = |has_workers| {
+            let claim = Claim {
+                case: &case,
+                has_left_simulator: false,
+                has_workers,
+                lacks_feature: false,
+                exhausted: None,
+            };
+            claim.requires(Delay)
+        };
+        assert!(requires_delay(true));
+        assert!(!requires_delay(false));
+    }
+
+    #[test]
+    fn an_unfinished_job_rules_out_a_pass_although_no_lease_can_expire() {
         let mut found = conclude(&[&[Crash]], false);
-        assert!(found.verdict.is_clean_sample());
-        assert!(
-            found
-                .verdict
-                .to_string()
-                .ends_with("a crash may lose a job")
-        );
+        let reason = "a job was left unfinished after a crash";
+        assert_eq!(found.verdict, Verdict::stopped(reason));
         assert!(!found.faults.row(Some(Crash)).is_checked());
     }
 

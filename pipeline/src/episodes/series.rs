@@ -23,6 +23,7 @@ use rowlock_scenarios::{Case, Scenario};
 use super::real::RealDatabase;
 use super::simulated::SimulatedDatabase;
 use super::source::Source;
+use crate::events;
 use crate::saved_order::{Finder, SavedOrder};
 use crate::simulation::attempt::{Attempt, catch_panic};
 use crate::simulation::{CaseOutcome, ExploreOptions, complete_scope, meter, programs};
@@ -183,7 +184,7 @@ impl<'a> Runner<'a> {
         let before = work::spent();
         let _allowance = Allowance::part(task.limits.all);
         let shrinking_steps = &|| shrinking_steps(work::spent() - before);
-        let attempt = catch_panic(self.scenario, || {
+        let mut attempt = catch_panic(self.scenario, || {
             let source = &mut Source::Search {
                 series,
                 profile: &mut profile,
@@ -192,6 +193,7 @@ impl<'a> Runner<'a> {
             };
             self.run_series(source, false)
         });
+        events::reject_misread_lines(&self.case, &mut attempt);
         Finished {
             attempt,
             series,
@@ -307,7 +309,12 @@ pub(crate) fn obstacle(case: &Case, options: &ExploreOptions) -> Option<String> 
             client.name
         ));
     }
-    let is_left_out = |g: &Guarantee| !is_checkable(g) && !Guarantee::DEFAULT.contains(g);
+    // A case with a property has one of the default checks only if the user has asked for it. A search applies
+    // that check, unless it follows the workers for only some wake-ups.
+    let drops_requested = options.programs.wakeups.is_some()
+        && case.properties.iter().any(|p| p.when != When::Sometimes);
+    let is_left_out =
+        |g: &Guarantee| !is_checkable(g) && (drops_requested || !Guarantee::DEFAULT.contains(g));
     let guarantee = guarantees(case, options).find(is_left_out)?;
     Some(format!(
         "`{guarantee}` cannot be checked for workers that never exit; remove that built-in check"
@@ -345,6 +352,7 @@ pub(super) fn combine(
         counts.transitions += found.counts.transitions;
         counts.statements += found.counts.statements;
         counts.waits += found.counts.waits;
+        counts.reported.append(&mut found.counts.reported);
         counts.program_runs += found.counts.program_runs;
         found.counts.live.iter().for_each(|counts| live.add(counts));
         if let Some(violation) = found.verdict.violation().filter(|_| options.keeps_row_runs) {

@@ -14,6 +14,7 @@ use rowlock_wire::explore::Seeds;
 use super::listener::Listener;
 use super::programs::Loaded;
 use super::{CaseOutcome, ExploreOptions, permission, stages};
+use crate::events;
 use crate::saved_order::Conditions;
 
 /// Which SQL, if any, the simulator rejected in a search that ended without a verdict. A real
@@ -148,7 +149,7 @@ pub(crate) fn attempt(
         if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
             return CaseOutcome::Invalid(refusal).into();
         }
-        stages::check(
+        let mut attempt = stages::check(
             scenario,
             case,
             is_imported,
@@ -156,7 +157,11 @@ pub(crate) fn attempt(
             prepared,
             listener,
             on_progress,
-        )
+        );
+        if options.saved_order.is_none() {
+            events::review(scenario, case, &mut attempt);
+        }
+        attempt
     })
 }
 

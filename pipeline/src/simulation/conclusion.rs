@@ -1,6 +1,8 @@
 //! Combines the results of the searches and the episodes of a check of programs into the strongest
 //! claim that is true.
 
+use std::collections::BTreeSet;
+
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::note::{NoteKind, Placement};
@@ -58,6 +60,11 @@ pub(crate) fn conclude(case: &Case, stages: Stages) -> Attempt {
         table.add(std::mem::take(&mut found.faults));
         runs += found.counts.program_runs;
     }
+    let mut reported = BTreeSet::new();
+    let stages = [Some(&mut search), episodes.as_mut()].into_iter().flatten();
+    for found in stages.filter_map(Attempt::found_mut) {
+        reported.append(&mut found.counts.reported);
+    }
     if case.live.enqueue.is_some() {
         // Only episodes show whether a job that a search has left unfinished is lost.
         let is_undecided = |row: &&mut FaultRow| row.episodes == 0 && row.orders != Orders::All;
@@ -111,6 +118,7 @@ pub(crate) fn conclude(case: &Case, stages: Stages) -> Attempt {
     };
     if let CaseOutcome::Done(found, notes) = &mut result.outcome {
         found.counts.program_runs = runs;
+        found.counts.reported = reported;
         // More steps cannot help a check that a time limit or Ctrl-C has ended.
         let unfinished = unfinished.filter(|_| interruption.is_none());
         if let Some(reason) = interruption.filter(|_| found.verdict.is_clean_sample()) {
@@ -266,7 +274,7 @@ fn why_not_exhaustive(search: &Attempt) -> Option<Note> {
 }
 
 /// States that the verdict `holds` of a search does not extend to the faults that only episodes inject.
-/// The check is incomplete if the user has named such a fault, and no episode had it.
+/// The check is incomplete if it allows such a fault, and no episode had it.
 fn limit_proof(found: &mut Exploration, table: &FaultTable, case: &Case) {
     let mut unsearched = table.clone();
     unsearched
@@ -284,9 +292,7 @@ fn limit_proof(found: &mut Exploration, table: &FaultTable, case: &Case) {
         .scope
         .omissions
         .extend(unsearched.rows.iter().filter_map(clause));
-    if case.live.names_faults
-        && let Some((verdict, advice)) = fault_table::shortfall(&unsearched, &case.bounds)
-    {
+    if let Some((verdict, advice)) = fault_table::shortfall(&unsearched, case) {
         found.verdict = verdict;
         found.notes.extend(advice);
     }
@@ -298,7 +304,7 @@ fn add_table(found: &mut Exploration, table: FaultTable, case: &Case, budget: Bu
     // The proof of a search covers one job, and no outage or shutdown.
     let has_unknown_row = table.rows.iter().any(FaultRow::is_unknown);
     if found.verdict.is_clean_sample() || (found.verdict == Verdict::Holds && has_unknown_row) {
-        let (verdict, advice) = fault_table::shortfall(&table, &case.bounds).unzip();
+        let (verdict, advice) = fault_table::shortfall(&table, case).unzip();
         found.verdict = verdict.unwrap_or_else(|| fault_table::pass(&table));
         found.notes.extend(advice.flatten());
         found.scope.omissions.insert(budget.to_string());
@@ -497,6 +503,23 @@ mod tests {
                 .omissions
                 .contains("outages only sampled")
         );
+    }
+
+    #[test]
+    fn a_proof_does_not_pass_without_the_default_faults_of_a_queue() {
+        let case = case("enqueue = 'SELECT 1'\nhandled = '{n}'");
+        let mut table = fault_table::empty(&case.bounds, true);
+        for row in &mut table.rows {
+            if !row.fault.is_some_and(FaultKind::needs_episodes) {
+                row.orders = Orders::All;
+            }
+        }
+        let mut found = Exploration::new(Verdict::Holds, Scope::default());
+        add_table(&mut found, table, &case, Budget::default());
+        let verdict = found.verdict.to_string();
+        assert!(verdict.contains("no run had an outage"), "{verdict}");
+        let advice = found.notes[0].to_string();
+        assert!(advice.contains("\"delay,crash,drop,kill\""), "{advice}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! hints that name keys of the file. The explorer itself reports on steps and sleeps.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
@@ -11,6 +11,7 @@ use rowlock_model::http::Response;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
+use rowlock_model::program::Reported;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::{EVENT_NOTE, FIRST_ROW_NOTE};
 use rowlock_scenarios::report::{Report, events_of_report};
@@ -22,6 +23,8 @@ use rowlock_scenarios::script::PropertyEvent;
 pub(crate) struct Coverage {
     /// For each property, whether its event occurred.
     event_occurred: Vec<bool>,
+    /// The distinct events of the programs.
+    pub(super) reported: BTreeSet<Reported>,
     /// The group of each process.
     groups: Vec<String>,
     processes: Vec<Process>,
@@ -37,6 +40,7 @@ impl Coverage {
     pub(crate) fn new(case: &Case) -> Coverage {
         Coverage {
             event_occurred: vec![false; case.properties.len()],
+            reported: BTreeSet::new(),
             groups: case.processes.iter().map(|p| p.group.to_string()).collect(),
             processes: case.processes.clone(),
             first_rows: BTreeMap::new(),
@@ -53,6 +57,10 @@ impl Coverage {
             for event in events_of_report(events, label, &report).unwrap_or_default() {
                 self.event_occurred[event.property] |= !event.ends;
             }
+            self.reported.insert(match report {
+                Report::Line(line) => Reported::Line(line),
+                Report::Call(call, _) => Reported::Call(call),
+            });
         }
         if let ObservationKind::Emitted { name, values } = observation.kind
             && name == EVENT_NOTE

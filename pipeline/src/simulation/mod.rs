@@ -357,6 +357,7 @@ fn check_on(
         Err(error) => return diagnose_error(scenario, case, &error),
     };
     complete_scope(&mut exploration, case);
+    exploration.counts.reported = std::mem::take(&mut record.borrow_mut().reported);
     if exploration
         .verdict_without_violations()
         .holds_or_lacks_subject()
@@ -513,7 +514,7 @@ pub(crate) fn diagnose_unsupported(
     diagnostic
 }
 
-fn point_at(diagnostic: &mut Diagnostic, source: &Source, span: Range<usize>) {
+pub(crate) fn point_at(diagnostic: &mut Diagnostic, source: &Source, span: Range<usize>) {
     let (source, span) = source.excerpt(span);
     diagnostic.path = source.path.to_string();
     diagnostic.source = source.text.to_string();

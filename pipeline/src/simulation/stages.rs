@@ -30,6 +30,7 @@
 
 mod replay;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::{interrupt, limits};
@@ -37,6 +38,7 @@ use rowlock_explorer::OnProgress;
 use rowlock_model::Dialect;
 use rowlock_model::fault::Orders;
 use rowlock_model::leftover::LeftoverKind;
+use rowlock_model::program::Reported;
 use rowlock_model::work::{self, Allowance, Budget, StageCost};
 use rowlock_program::StopFinding;
 use rowlock_scenarios::scenario::Process;
@@ -88,6 +90,7 @@ pub(super) fn check(
         further_delays: FurtherDelays::default(),
         episodes: None,
         taken: Vec::new(),
+        reported: BTreeSet::new(),
     };
     check.case.bounds = case.bounds.retaining(|kind| !kind.needs_episodes());
     if !check.needs_loading() {
@@ -147,6 +150,8 @@ struct Check<'a> {
     further_delays: FurtherDelays,
     episodes: Option<Episodes<'a>>,
     taken: Vec<Next>,
+    /// The distinct events in all searches so far.
+    reported: BTreeSet<Reported>,
 }
 
 impl<'a> Check<'a> {
@@ -188,6 +193,9 @@ impl<'a> Check<'a> {
             .is_some_and(|found| found.verdict.violation().is_some());
         // The examples for a report are repeated next, and the time that they take must not change the verdict.
         let interruption = interrupt::poll_now().err().and(interrupt::reason());
+        if let Some(found) = search.found_mut() {
+            found.counts.reported = self.reported;
+        }
         let stages = Stages {
             search,
             by_fault: self.by_fault,
@@ -430,6 +438,9 @@ impl<'a> Check<'a> {
         let before = work::spent();
         let mut attempt =
             programs::search(scenario, &case, &options, loaded, &self.seeds, on_progress);
+        if let Some(found) = attempt.found() {
+            self.reported.extend(found.counts.reported.iter().cloned());
+        }
         self.meter.add_stage(StageCost {
             activity: stage.activity,
             steps: work::spent() - before,

@@ -85,3 +85,16 @@ fn the_report_on_a_job_from_the_setup_shows_no_added_job() {
         .assert_says("returns (id = 1001)")
         .assert_omits("adds job");
 }
+
+#[test]
+fn a_requested_check_that_needs_the_end_of_a_run_is_not_dropped() {
+    for guarantee in ["no race", "no leak"] {
+        Poller::new(lease("1 minute", 1))
+            .check()
+            .faults("none")
+            .budget(3_000)
+            .with("guarantees", vec![guarantee])
+            .run()
+            .assert_inconclusive("cannot be checked for workers that never exit");
+    }
+}

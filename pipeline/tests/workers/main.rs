@@ -7,6 +7,7 @@
 mod backlogs;
 mod check;
 mod core_points;
+mod events;
 mod evidence;
 mod failures;
 mod family;

@@ -60,9 +60,16 @@ impl Run<'_> {
         self.withhold_inputs();
         self.observe_events(&mut effects)?;
         self.log_step(process, &effects);
-        if process.is_some_and(|it| !self.is_producer(it)) {
+        if let Some(worker) = process.filter(|it| !self.is_producer(*it)) {
+            let case = self.options.case;
+            let program = &self.execution.members[worker].group;
             let mut claims = self.options.claims.borrow_mut();
-            claims.record(&effects, self.options.case.has_contract());
+            claims.record(
+                (worker, program),
+                &effects,
+                case.has_contract(),
+                case.database,
+            );
         }
         Ok(effects)
     }

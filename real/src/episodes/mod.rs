@@ -40,6 +40,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::SetupStep;
 
 pub use self::claims::Claims;
+use self::claims::Requests;
 use self::testbed::ProxyTestbed;
 use crate::halt::{Halt, Interrupt, ProxyError, Retry};
 use crate::proxy::Proxy;
@@ -162,7 +163,8 @@ impl Proxy {
         let Ok(mut session) = self.database.connect_observer() else {
             return ClaimRace::Unknown;
         };
-        let race = find_claim_race(&mut session, case.database, &claims.writes, &claims.queries);
+        let Requests { writes, queries } = &claims.candidates;
+        let race = find_claim_race(&mut session, case.database, writes, queries);
         session.close(Duration::from_secs(1));
         match race {
             ClaimRace::Impossible if claims.may_lack_claim(case.has_contract()) => {

@@ -200,6 +200,7 @@ impl Testbed for ProxyTestbed<'_> {
 
     fn restart(&mut self) -> Result<(), Error> {
         self.end_run();
+        self.options.claims.borrow_mut().begin_run();
         let begun = self.postponed.take().map_or(Ok(()), Err).and_then(|()| {
             check_interrupt(self.options.interrupt)?;
             examine_file(self.database, self.options, self.series, self.start.micros)?;

@@ -317,7 +317,7 @@ impl Histories {
     /// is the likely cause of any other problem.
     pub(crate) fn leftovers(&self) -> Vec<Leftover> {
         let mut all = self.leftovers.clone();
-        if let DatabaseUse::OnlySqlite(file) = &self.database {
+        if let Some(file) = self.database.sqlite_file() {
             let reason = format!("the program {file}; {}", SqliteFile::ADVICE);
             all.insert(0, Leftover::new(LeftoverKind::Uncontrolled, &reason));
         }

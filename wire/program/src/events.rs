@@ -113,13 +113,30 @@ impl Events {
         read_available(&*self.reader, &mut Vec::new());
     }
 
-    /// Returns the lines that have been read since the last call and are not blank, including a
-    /// last one without a line break.
-    pub(crate) fn take(&mut self) -> Vec<String> {
-        let new = &self.bytes[std::mem::replace(&mut self.taken, self.bytes.len())..];
+    /// Returns whether the bytes that [`take`](Self::take) has yet to consume end in the middle of a line.
+    pub(crate) fn has_unfinished_line(&self) -> bool {
+        self.bytes[self.taken..]
+            .last()
+            .is_some_and(|byte| *byte != b'\n')
+    }
+
+    /// Returns the lines that have been read since the last call and are not blank, without a byte order mark.
+    /// A line can arrive in several writes, so a last one without a line break counts only if the program `is_waiting`.
+    pub(crate) fn take(&mut self, is_waiting: bool) -> Vec<String> {
+        let mut new = &self.bytes[self.taken..];
+        if !is_waiting {
+            let last_break = new.iter().rposition(|byte| *byte == b'\n');
+            new = &new[..last_break.map_or(0, |at| at + 1)];
+        }
+        self.taken += new.len();
         new.split(|byte| *byte == b'\n')
             .filter(|line| !line.starts_with(OPEN_AT_EXIT))
-            .map(|line| String::from_utf8_lossy(line).trim().to_owned())
+            .map(|line| {
+                String::from_utf8_lossy(line)
+                    .replace('\u{feff}', "")
+                    .trim()
+                    .to_owned()
+            })
             .filter(|line| !line.is_empty())
             .collect()
     }
@@ -131,5 +148,22 @@ impl Events {
             let port = line.strip_prefix(OPEN_AT_EXIT)?;
             str::from_utf8(port).ok()?.parse().ok()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_ends_at_a_line_break_or_at_a_wait() {
+        let mut events = Events::create(None).unwrap();
+        events.bytes.extend("\u{feff}job 1 handled\njob".as_bytes());
+        assert_eq!(events.take(false), ["job 1 handled"]);
+        assert!(events.has_unfinished_line());
+        events.bytes.extend(b" 2 handled");
+        assert!(events.take(false).is_empty());
+        assert_eq!(events.take(true), ["job 2 handled"]);
+        assert!(!events.has_unfinished_line());
     }
 }

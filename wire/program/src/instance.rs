@@ -22,7 +22,7 @@ use self::driven::Backoff;
 use self::server_clock::ServerClock;
 use self::templates::Origin;
 pub use self::templates::Templates;
-use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
+use crate::database_use::{DatabaseUse, START_UP_MAX, SqliteFile, is_cache, is_sqlite};
 use crate::driver::RESPONSE_PATIENCE;
 use crate::endpoint::sqlite_variables;
 use crate::files::PrivateView;
@@ -336,7 +336,12 @@ impl Instance {
         if self.sockets.has_accepted() {
             return DatabaseUse::Connected;
         }
-        self.database.clone()
+        let elapsed = self.supervisor().map(Supervisor::elapsed);
+        let is_starting = !self.has_exited && elapsed.is_some_and(|time| time < START_UP_MAX);
+        match self.database.clone() {
+            DatabaseUse::OnlySqlite(file) if is_starting => DatabaseUse::SqliteAtStart(file),
+            other => other,
+        }
     }
 
     /// Looks for a SQLite database among the files of a command that has not connected. This happens
@@ -348,7 +353,9 @@ impl Instance {
         // Skip forked functions. Their test suite may well use SQLite, but the function's ORM is
         // redirected to Rowlock's server.
         if !self.process.is_function()
-            && let Some(path) = self.process.find_written_file(is_sqlite)
+            && let Some(path) = self
+                .process
+                .find_written_file(|path, file| !is_cache(path) && is_sqlite(file))
         {
             self.database = DatabaseUse::OnlySqlite(SqliteFile(path));
         }
@@ -424,9 +431,16 @@ impl Instance {
         has_timer
     }
 
-    /// Returns the events that the program has reported since the last call.
+    /// Returns the events that the idle program has reported since the last call.
     pub fn take_events(&mut self) -> Vec<String> {
-        self.process.events.take()
+        // A thread that Rowlock has stopped before a write may be in the middle of a line.
+        let is_stopped = !self.has_exited
+            && self.process.events.has_unfinished_line()
+            && self
+                .supervisor()
+                .and_then(Supervisor::stopped_event)
+                .is_some();
+        self.process.events.take(!is_stopped)
     }
 
     /// Returns what has happened, waiting up to `timeout` for the first activity.
@@ -687,8 +701,8 @@ impl Instance {
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
         let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
-        let sqlite = match self.database_use() {
-            DatabaseUse::OnlySqlite(file) if has_failed => file.output_line(),
+        let sqlite = match self.database_use().sqlite_file() {
+            Some(file) if has_failed => file.output_line(),
             _ => String::new(),
         };
         // Callers take whatever follows the text that they have already seen for new output, so the

@@ -335,10 +335,13 @@ impl Process {
 
     /// Returns the first file that a confined program has opened for writing, or tried to, and that
     /// satisfies `predicate` as it is in the view.
-    pub(crate) fn find_written_file(&self, predicate: impl Fn(File) -> bool) -> Option<PathBuf> {
+    pub(crate) fn find_written_file(
+        &self,
+        predicate: impl Fn(&Path, File) -> bool,
+    ) -> Option<PathBuf> {
         let view = &self.view.as_ref()?.view;
         let mut paths = self.supervisor()?.written_files().into_iter();
-        paths.find(|path| view.open(path).is_ok_and(&predicate))
+        paths.find(|path| view.open(path).is_ok_and(|file| predicate(path, file)))
     }
 
     /// Notes that the program has started, and has been given something to do.

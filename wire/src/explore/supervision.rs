@@ -95,15 +95,15 @@ impl Denials {
         let log = self.log();
         if let Some(denial) = log.denial.as_ref().filter(|denial| denial.ends_run()) {
             let leftover = describe_denial(name, denial);
-            return Some(match &log.database {
-                DatabaseUse::OnlySqlite(file) => leftover.hint(&format!(
+            return Some(match log.database.sqlite_file() {
+                Some(file) => leftover.hint(&format!(
                     "if it has no other database, it {file}; {}",
                     SqliteFile::ADVICE
                 )),
-                _ => leftover,
+                None => leftover,
             });
         }
-        if let DatabaseUse::OnlySqlite(file) = &log.database {
+        if let Some(file) = log.database.sqlite_file() {
             return Some(
                 Leftover::new(LeftoverKind::Uncontrolled, &format!("`{name}` {file}"))
                     .hint(SqliteFile::ADVICE),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rowlock_model::fault::{FaultKind, FaultTable, Repetition, RowNote};
 use rowlock_model::live::LiveCounts;
 use rowlock_model::note::Note;
+use rowlock_model::program::Reported;
 use rowlock_model::{DbError, ErrorClass, Property};
 
 use super::evidence::Evidence;
@@ -24,6 +25,8 @@ use crate::time::{GRACE_PERIOD, duration, millis};
 pub(crate) struct Tally {
     pub(crate) counts: LiveCounts,
     pub(crate) faults: FaultTable,
+    /// The distinct events of all runs.
+    pub(crate) reported: BTreeSet<Reported>,
     /// The places at which later episodes can inject faults.
     pub(crate) places: Places,
     /// The programs that are known to finish jobs, because a step of theirs has satisfied the end

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::fault::ONLY_A_FAULT_REPEATS;
+use rowlock_model::program::Reported;
 use rowlock_model::schedule::Choice;
 
 use super::agenda::RESTART_DELAY;
@@ -25,6 +26,13 @@ impl Episode<'_> {
         let event = kind
             .effect_text()
             .and_then(|line| Some((Arc::clone(line), self.site(choice)?)));
+        if process.is_some_and(|process| self.is_worker(process)) {
+            self.judge.tally.reported.extend(match &kind {
+                StepKind::Report(line) => Some(Reported::Line(Arc::clone(line))),
+                StepKind::Call(call) => Some(Reported::Call(Arc::clone(call))),
+                _ => None,
+            });
+        }
         let has_rival = process.is_some_and(|process| self.has_rival(process));
         let step = self.steps();
         self.effects = self.testbed.apply(choice);

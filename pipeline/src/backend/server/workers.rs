@@ -7,8 +7,8 @@
 //!    its sleeps.
 //! 2. The [episodes](crate::episodes) fill the table of faults. They run on a second temporary
 //!    server, whose clock follows the virtual time.
-//! 3. If Rowlock has left the simulator by itself, it examines the statements that precede the first
-//!    handled job. No server can show a race inside a statement, so `Proxy::claim_race` decides from
+//! 3. If Rowlock has left the simulator by itself, it examines the statements that may have claimed a
+//!    job. No server can show a race inside a statement, so `Proxy::claim_race` decides from
 //!    the catalog whether one of them could have such a race.
 //!
 //! If the database cannot run episodes, `server_claim` derives the verdict from a search alone.
@@ -25,7 +25,7 @@ use rowlock_real::proxy::ProxyError;
 use rowlock_real::search::{ClaimRace, FaultCoverage};
 
 use super::{Server, interruption};
-use crate::backend::server_claim::{inapplicability, uninjectable_faults};
+use crate::backend::server_claim::{inapplicability, note_inapplicable, uninjectable_faults};
 use crate::backend::{Backend, SearchContext, with_injectable_faults};
 use crate::episodes::{self, Episodes, RealDatabase, Runner};
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, real, suite};
@@ -77,12 +77,7 @@ fn searches(case: &Case, coverage: &FaultCoverage) -> ByFault {
         let missing = case.bounds.retaining(is_missing);
         pending.extend((!missing.faults().is_empty()).then_some(missing));
     }
-    for kind in case.bounds.faults() {
-        if let Some(reason) = inapplicability(kind, case.database) {
-            let row = table.row(Some(kind));
-            row.add_note(RowNote::NoServer, reason.to_owned());
-        }
-    }
+    note_inapplicable(&mut table, case);
     ByFault {
         pending,
         table,
@@ -348,14 +343,17 @@ mod tests {
     }
 
     #[test]
-    fn a_table_on_sqlite_is_complete_without_the_faults_of_a_server() {
+    fn a_table_on_sqlite_needs_the_faults_of_a_server_only_if_they_are_named() {
         let mut case = case(&format!("{QUEUE}\nbounds.faults = 'crash,drop,kill'"));
         case.database = Dialect::Sqlite;
         assert_eq!(for_episodes(&case).bounds.fault_list(), "crash");
         let searched = searches(&case, &covering(&[FaultKind::Crash]));
         assert!(searched.pending.is_empty());
         assert_eq!(searched.table.rows.len(), 4);
-        assert_eq!(fault_table::shortfall(&searched.table, &case.bounds), None);
+        let (_, advice) = fault_table::shortfall(&searched.table, &case).unwrap();
+        assert!(advice.unwrap().to_string().contains("\"crash\""));
+        case.live.names_faults = false;
+        assert_eq!(fault_table::shortfall(&searched.table, &case), None);
     }
 
     #[test]
@@ -369,7 +367,7 @@ mod tests {
         ] {
             let mut table = covering(&[]).table;
             add_claim_race(&mut table, &race);
-            let shortfall = fault_table::shortfall(&table, &Bounds::default());
+            let shortfall = fault_table::shortfall(&table, &case(""));
             assert_eq!(shortfall.is_some(), is_unknown, "{race:?}");
         }
     }

@@ -12,8 +12,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rowlock_model::ErrorClass;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
+use rowlock_model::program::Reported;
 use rowlock_model::schedule::Event;
 use rowlock_model::verdict::{Counts, Verdict};
 use rowlock_oracle::{Judgment, PropertyFacts, SearchFacts, vacuity};
@@ -278,6 +280,13 @@ impl<'a> Search<'a> {
         }
         let sent = run.events.iter().flat_map(|event| &event.statement);
         self.counts.statements += sent.count() as u64;
+        for event in &run.events {
+            self.counts.reported.extend(match event.action() {
+                Some(ClientAction::Report(line)) => Some(Reported::Line(Arc::clone(line))),
+                Some(ClientAction::Call(call)) => Some(Reported::Call(Arc::clone(call))),
+                _ => None,
+            });
+        }
         self.counts.transitions += run.path.steps.len() as u64;
         self.counts.waits += run.waits;
         self.parts.add_run(&run);

@@ -6,7 +6,7 @@ use rowlock_model::client_action::{Disruption, Release};
 
 use super::Instance;
 use crate::driver::{Clock, Driven, Input, Reaction};
-use crate::{Admission, EventWrite, ProgramError, ServerState, Supervisor};
+use crate::{Admission, EventWrite, ProgramError, ServerState, Supervisor, procfs};
 
 /// The shortest and the longest pause between two checks for idleness.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
@@ -59,8 +59,14 @@ impl Instance {
     /// As for [`Instance::poll`].
     pub fn reaction_so_far(&mut self) -> Result<Reaction, ProgramError> {
         self.advance()?;
+        let is_waiting = self.process.events.has_unfinished_line()
+            && (self.has_exited || !procfs::is_available() || self.is_asleep());
+        if is_waiting {
+            // The program may have finished its line just before it fell asleep.
+            self.advance()?;
+        }
         Ok(Reaction {
-            events: self.take_events(),
+            events: self.process.events.take(is_waiting),
             ..self.take_traffic()
         })
     }

@@ -7,9 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock_program::{
-    DatabaseUse, Exchange, Files, HttpProxy, Program, Reply, SqliteFile, Worker,
-};
+use rowlock_program::{Exchange, Files, HttpProxy, Program, Reply, SqliteFile, Worker};
 use rowlock_real::proxy::{Live, ProgramId};
 
 use super::failure;
@@ -254,7 +252,7 @@ impl<'a, 'b> Session<'a, 'b> {
         if self.tracker.has_worker() {
             database = database.max(self.live.database_use(traffic));
         }
-        if let DatabaseUse::OnlySqlite(file) = database {
+        if let Some(file) = database.sqlite_file() {
             let message = format!("the application {file}; {}", SqliteFile::ADVICE);
             return Err(Failure::Incomplete(message));
         }
