@@ -3,8 +3,11 @@
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -213,6 +216,42 @@ def test_a_check_on_mariadb_begins_with_the_faults_that_it_cannot_inject(tmp_pat
     assert status == 3, report
     # The first is the announcement, and the second is a note in the report.
     assert report.count("so this check cannot inject the faults `delay`") == 2
+
+
+@pytest.mark.usefixtures("real_server")
+@pytest.mark.long
+def test_a_lost_job_does_not_pass_on_a_server_whose_clock_cannot_be_set(tmp_path):
+    # The library that sets the clock cannot be loaded from a path with a space.
+    temporary = Path(tempfile.mkdtemp(prefix="a b"))
+    temporary.chmod(0o1777)
+    try:
+        options = "--on postgres --budget 6000"
+        variables = {"TMPDIR": str(temporary)}
+        status, report = check_queue(tmp_path, CLAIM_BY_DELETING, options, variables=variables)
+    finally:
+        shutil.rmtree(temporary)
+    assert status == 3, report
+    assert "a job was left unfinished after a crash" in report
+    assert "pass `--faults " in report
+
+
+EVENT_IN_PIECES = """
+import os, psycopg, time
+
+db = psycopg.connect(os.environ["DATABASE_URL"])
+while True:
+    with db.transaction():
+        for (job,) in db.execute("DELETE FROM job RETURNING id").fetchall():
+            for piece in ["job ", str(job), " handled", "\\n"]:
+                os.write(3, piece.encode())
+    time.sleep(20)
+"""
+
+
+@pytest.mark.long
+def test_a_pause_inside_a_handler_does_not_divide_its_event(tmp_path):
+    status, report = check_queue(tmp_path, EVENT_IN_PIECES, "--faults delay,crash")
+    assert status == 0, report
 
 
 CLAIM_WHEN_DUE = """
