@@ -34,6 +34,9 @@ pub struct Scope {
     pub switches: Option<u32>,
     /// The name of each kind of process and its number of instances.
     pub processes: Vec<(String, usize)>,
+    /// The [clause](role_clause) that names the role of the sessions, if a table has row-level security.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
     /// How HTTP requests were distributed over servers, if some processes are HTTP servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deployment: Option<String>,
@@ -80,8 +83,8 @@ pub struct Scope {
     /// the bounds allow no clock advance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_timeouts: bool,
-    /// The largest number of different random seeds with which any instance of a program was run.
-    /// It is `None` unless some program sends different requests depending on its random numbers.
+    /// The largest number of random seeds among which the search has chosen for any instance of a program.
+    /// It exceeds 1 only if the seed has changed a choice of that program, and is `None` if no program has a seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seeds: Option<u32>,
     /// The addresses of the services that the user has declared irrelevant to the result.
@@ -175,6 +178,17 @@ pub fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
         1 => format!("1 {singular}"),
         count => format!("{count} {plural}"),
     }
+}
+
+/// Returns the clause for sessions that log in as `role`, in a database with row-level security. `bypassed`
+/// are the tables whose policies do not apply to that role.
+pub fn role_clause(role: &str, bypassed: &[String]) -> String {
+    let tables = match bypassed {
+        [] => return format!("logged in as the role {role}"),
+        [first, second, _, _, ..] => format!("{first}, {second} and {} more", bypassed.len() - 2),
+        _ => bypassed.join(", "),
+    };
+    format!("logged in as the role {role}, which bypasses the row-level security of {tables}")
 }
 
 /// Describes a bound on [preemptions](Bounds::preemptions), as in `statements interrupted up to twice`.
@@ -309,6 +323,7 @@ impl Scope {
         }
         clauses.push("threads of programs not explored".to_owned());
         clauses.push("default plans only".to_owned());
+        clauses.extend(self.role.clone());
         clauses.extend(self.omissions.iter().cloned());
         clauses
     }
@@ -323,6 +338,7 @@ impl Scope {
         let bounds = &self.bounds;
         let each = if is_brief { "" } else { " per process" };
         let mut clauses = Vec::from_iter(self.deployment.clone());
+        clauses.extend(self.role.clone());
         clauses.push(self.faults());
         if bounds.clock > 0 {
             if self.uses(BoundKind::Clock) {

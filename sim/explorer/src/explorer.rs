@@ -564,6 +564,10 @@ impl Explorer {
                 return conclude(abort, scope, Vec::new());
             }
         }
+        let scope = Scope {
+            role: self.db.role_clause(),
+            ..scope
+        };
         let mut checks = PropertyChecker {
             properties: self.properties,
             occurred: Vec::new(),
@@ -637,6 +641,9 @@ impl Explorer {
         });
         match started {
             Ok(global) => Ok(Ok(ActiveExploration {
+                plan_mode: self
+                    .plan_mode
+                    .unwrap_or(PlanMode::default_for(global.db.dialect())),
                 global,
                 checks,
                 bounds: searched,
@@ -647,13 +654,12 @@ impl Explorer {
                 guarantees: self.guarantees,
                 reductions: self.reductions,
                 injected_bug: self.injected_bug,
-                plan_mode: self.plan_mode.unwrap_or_default(),
                 has_only_victims: self.has_only_victims,
                 plan_share: self.plan_share,
                 records_traces: self.records_traces,
                 locator: self.locator,
                 routine_locator: self.routine_locator.clone(),
-                plan: None,
+                plans: Vec::new(),
                 parallelism,
             })),
             Err(abort) => conclude(abort, scope, output),
@@ -737,6 +743,7 @@ impl Explorer {
             pool_size: self.db.pool_size(),
             detects_crashes_immediately: self.detect_crashes_immediately,
             allows_blocked_forever: self.allow_blocked_forever,
+            role: None,
             deployment: None,
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),
@@ -783,9 +790,8 @@ pub(crate) struct ActiveExploration {
     pub(crate) records_traces: bool,
     pub(crate) locator: Option<crate::recorder::stacks::Locator>,
     pub(crate) routine_locator: Option<crate::recorder::stacks::RoutineLocator>,
-    /// The alternative query plan that is being explored, or `None` if all statements use their
-    /// default plans.
-    pub(crate) plan: Option<PlanChoice>,
+    /// The alternatives that are being explored. There are none if all statements use their default plans.
+    pub(crate) plans: Vec<PlanChoice>,
     pub(crate) parallelism: Option<Parallelism>,
 }
 
@@ -848,6 +854,8 @@ impl ActiveExploration {
         found.add_leftovers(findings.has_skipped_deadlines.then(periodic_deadlines));
         found.add_leftovers(findings.has_untried_statements.then(untried_statements));
         found.scope.unused = self.unused_bounds(&found.verdict);
+        let tolerances = self.race_tolerances(&found.verdict);
+        found.scope.omissions.extend(tolerances);
         found
     }
 

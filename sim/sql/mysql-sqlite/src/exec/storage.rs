@@ -220,6 +220,8 @@ pub struct Scan<'p> {
     pub is_joined: bool,
     /// Whether the entry comes first in the join order.
     pub is_outermost: bool,
+    /// Whether all entries before this one in the join order are read by constant unique keys.
+    pub follows_constant_rows: bool,
     /// The read context.
     pub read_context: ReadContext,
 }
@@ -422,7 +424,8 @@ pub trait Storage: Host {
 
     /// Returns whether a single-table `UPDATE` or `DELETE` tests this predicate, which contains a
     /// subquery, only after it has locked a row, even if the predicate does not depend on the row.
-    fn defers_subquery_of_write(&self, _predicate: &Expr) -> bool {
+    /// `is_lookup` means that the write finds its row by a unique key, without `ORDER BY` or `LIMIT`.
+    fn defers_subquery_of_write(&self, _predicate: &Expr, _is_lookup: bool) -> bool {
         false
     }
 
@@ -474,6 +477,14 @@ pub enum TieOverride {
     ScanOrder,
     /// The opposite order.
     Reversed,
+    /// The order of the scan, except that the ties which a limit divides begin this many rows later, and
+    /// wrap around.
+    Rotated(usize),
+}
+
+impl TieOverride {
+    /// The greatest rotation that is tried. Each rotation costs a search.
+    pub const ROTATION_MAX: usize = 8;
 }
 
 /// The session and server state that expressions can access.
