@@ -128,11 +128,22 @@ fn assert_case(case: &Value, verdict: &str, key: &str, part: &str) {
 fn continues() -> TestResult {
     let upsert = format!("{INSERT} ON CONFLICT DO NOTHING");
     let fixed = scenario("postgres", UNIQUE, TEXT_SEARCH, &upsert);
+    let with_trigger = |body: &str| {
+        let setup = format!(
+            "{UNIQUE}; CREATE TABLE audit (updated_at timestamptz);
+            CREATE FUNCTION audited() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NEW; END $$;
+            CREATE TRIGGER audited BEFORE INSERT ON audit FOR EACH ROW EXECUTE FUNCTION audited()"
+        );
+        let write = format!("WITH audited AS (INSERT INTO audit DEFAULT VALUES) {upsert}");
+        scenario("postgres", &setup, TEXT_SEARCH, &write)
+    };
     let scenarios = [
         scenario("postgres", TABLE, TEXT_SEARCH, INSERT),
         fixed.clone(),
         format!("{fixed}\n[bounds]\nclock = 1"),
         scenario("postgres", TABLE, TEXT_SEARCH, "INSERT INTO dog VALUES (1)"),
+        with_trigger("IF now() > '2999-01-01' THEN RETURN NULL; END IF"),
+        with_trigger("NEW.updated_at := now()"),
     ];
     let (cases, errors) = check(&scenarios, &[], 1)?;
     assert_case(&cases[0], "violated", "notes", "continued on PostgreSQL");
@@ -143,6 +154,8 @@ fn continues() -> TestResult {
         "detail",
         "cannot explore clock advances",
     );
+    assert_case(&cases[4], "incomplete", "detail", "clock advances");
+    assert_case(&cases[5], "holds", "notes", "continued on PostgreSQL");
     // A misspelled name keeps both sessions from writing, which must not pass.
     assert_eq!(cases[3]["verdict"], "unsupported");
     assert!(

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use rowlock_model::Dialect;
 use rowlock_model::fault::FaultKind;
 use rowlock_model::scope::DelayLevel;
-use rowlock_model::sql_text::{names_clock, words};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::layout::truncate;
-use rowlock_scenarios::scenario::{Body, Expectation, Process, Step};
+use rowlock_scenarios::scenario::{Body, Expectation};
 
 use super::check::Checker;
+use super::clock_use::may_compare_with_clock;
 use super::real::{interruption, temporary_target};
 use super::recheck::CaseState;
 use super::suite::SelectedCase;
@@ -145,9 +145,9 @@ impl Checker<'_> {
             case.bounds.allow(FaultKind::Delay, Some(0));
         }
         // By default, a case gets a clock advance if its code compares a time with the clock. If
-        // the simulator finished its search, it has already decided that. Otherwise, assume that
-        // any step that reads the clock needs one.
-        if case.has_default_clock && simulated.is_none() && has_step_with_clock(&case) {
+        // the simulator finished its search, it has already decided that. Otherwise, the text of
+        // the SQL decides.
+        if case.has_default_clock && simulated.is_none() && may_compare_with_clock(&case) {
             case.bounds.clock = 1;
         }
         let lead = "on a real server, Rowlock cannot make a lease expire or a timeout fire; if your \
@@ -299,15 +299,6 @@ pub(super) fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstac
 fn needs_delays(bound: Option<u32>, level: Option<DelayLevel>) -> bool {
     let is_unnoticed = level.is_some_and(|level| level.count == 0 && level.is_exhaustive);
     bound != Some(0) && !is_unnoticed
-}
-
-/// Returns whether the SQL of some step reads the clock, as with `now()`. It may only store that
-/// time instead of comparing it, but only the simulator could determine that.
-fn has_step_with_clock(case: &Case) -> bool {
-    let steps = case.processes.iter().flat_map(Process::steps);
-    steps
-        .filter_map(Step::sql)
-        .any(|sql| words(sql, case.database).any(names_clock))
 }
 
 /// Removes from a case what a server cannot explore, and returns the name of each part.

@@ -5,6 +5,7 @@
 //! and runs the pinned schedules. A [`Suite`] does all that for several files.
 
 pub(crate) mod check;
+mod clock_use;
 mod cross_check;
 mod fallback;
 mod live;
