@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::os::unix::net::UnixListener;
 use std::thread;
+use std::time::Duration;
 
 use crate::programs::{assert_reports, directory, run, shell_command};
 
@@ -95,6 +96,26 @@ fn an_allowed_service_opens_nothing_else_and_must_be_running() {
     assert_reports(&denied, 3, &[&format!("denied access to {other}")]);
     let absent = check("127.0.0.1:1", &[], "SELECT 1; call POST /a");
     assert_reports(&absent, 3, &["no response from the service at 127.0.0.1:1"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_timeout_does_not_fire_while_a_slow_service_can_still_respond_in_time() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.read(&mut [0; 64]);
+            thread::sleep(Duration::from_millis(1_500));
+            let _ = stream.write_all(b"+PONG\n");
+        }
+    });
+    let worker = shell_command("SELECT 1");
+    let path = address.replace(':', "/");
+    let ping =
+        format!("bash -c 'exec 7<>/dev/tcp/{path}; echo \"*1\" >&7; read -t 30 <&7' && {worker}");
+    let options = ["--count=1", "--faults=none", "--trust-service", &address];
+    assert_reports(&run(directory().path(), &options, &ping), 0, &["  holds"]);
 }
 
 #[test]

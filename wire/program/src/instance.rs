@@ -370,6 +370,12 @@ impl Instance {
         self.relay.may_be_awaited() || self.supervisor().is_some_and(|s| s.usage().has_peers)
     }
 
+    /// Returns the real time since the program has sent the latest request that an external service
+    /// has not answered yet, if there is one.
+    pub(crate) fn unanswered_for(&self) -> Option<Duration> {
+        self.supervisor()?.unanswered_for()
+    }
+
     /// Returns whether a thread of the idle program waits for a file lock.
     pub fn awaits_file_lock(&self) -> bool {
         self.detector.has_wait(Wait::FileLock)

@@ -449,6 +449,26 @@ mod linux {
         own(unsafe { libc::syscall(libc::SYS_pidfd_getfd, pidfd, descriptor, 0) })
     }
 
+    /// Returns the beginning of the `tcp_info` of a socket, as the words that `linux/tcp.h` lays out. The
+    /// C library's definition of that structure lacks the later fields.
+    pub(crate) fn tcp_info(socket: &OwnedFd) -> nix::Result<[u32; 40]> {
+        let mut words = [0_u32; 40];
+        let mut size = size_of_val(&words) as libc::socklen_t;
+        let buffer = words.as_mut_ptr().cast();
+        let socket = socket.as_raw_fd();
+        // SAFETY: The buffer has that size, and both outlive the call.
+        let result = unsafe {
+            libc::getsockopt(
+                socket,
+                libc::IPPROTO_TCP,
+                libc::TCP_INFO,
+                buffer,
+                &raw mut size,
+            )
+        };
+        Errno::result(result).map(|_| words)
+    }
+
     /// Makes a timerfd expire at once, or disarms it.
     pub(crate) fn set_timerfd(timer: &OwnedFd, expires: bool) -> nix::Result<()> {
         let ticks = 1_u64;

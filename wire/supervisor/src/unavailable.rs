@@ -232,4 +232,8 @@ impl Supervisor {
     pub fn holds_file_lock(&self) -> bool {
         match self.0 {}
     }
+
+    pub fn unanswered_for(&self) -> Option<Duration> {
+        match self.0 {}
+    }
 }

@@ -40,8 +40,13 @@ use crate::{
 };
 
 /// How long a program that has contacted an external service must be idle before Rowlock assumes
-/// that it is not waiting for a response from that service.
+/// that it is not waiting for a response from that service, unless it is known to be waiting.
 pub const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long a request to an external service may stay unanswered before Rowlock assumes that it gets no
+/// response, like a line that is sent to a log server. It is below [`DEFAULT_TIMEOUT`], so that such a
+/// request does not make the program count as hanging.
+const LONGEST_RESPONSE: Duration = Duration::from_secs(8);
 
 /// How long a program may compute without becoming idle, unless the user has set a timeout. The start
 /// of a large application on a busy machine takes a good part of that time.
@@ -273,7 +278,7 @@ pub fn settle<B: Backend>(backend: &mut B) -> Result<Duration, B::Error> {
             if patience.is_zero() {
                 return Ok(idle_for);
             }
-            if idle_for - idle_before_input >= patience {
+            if idle_for - idle_before_input >= patience && !awaits_service(backend.program()) {
                 return Ok(Duration::ZERO);
             }
             idle_for += backend.program().await_change()?;
@@ -281,6 +286,18 @@ pub fn settle<B: Backend>(backend: &mut B) -> Result<Duration, B::Error> {
             backend.program().await_change()?;
         }
     }
+}
+
+/// Returns whether an idle program waits for the response of a service, and has not yet waited for as
+/// long in real time as its next timer allows.
+fn awaits_service(program: &dyn Driven) -> bool {
+    let clock = program.clock();
+    let timeout = clock
+        .next_timer
+        .map(|due| due.saturating_sub(clock.elapsed));
+    let limit = timeout.unwrap_or(Duration::MAX).min(LONGEST_RESPONSE);
+    let waited = program.instance().and_then(Instance::unanswered_for);
+    waited.is_some_and(|waited| waited < limit)
 }
 
 /// Offers the idle signal to an idle program. Returns whether the program was waiting for the signal.

@@ -46,6 +46,7 @@ mod monotonic;
 mod network;
 mod overlay;
 mod paths;
+mod peers;
 mod ports;
 mod redirect;
 mod runtimes;
@@ -437,6 +438,14 @@ impl Supervisor {
     /// Returns whether a process of the program holds an exclusive lock on a file in its view.
     pub fn holds_file_lock(&self) -> bool {
         lock(&self.state).holds_file_lock()
+    }
+
+    /// Returns the real time since the program has sent the latest request that a service has not
+    /// answered yet, if there is one. Only requests over TCP are noticed.
+    pub fn unanswered_for(&self) -> Option<Duration> {
+        let state = lock(&self.state);
+        let sockets = state.peer_sockets.iter();
+        sockets.filter_map(|socket| socket.unanswered_for()).min()
     }
 }
 

@@ -15,6 +15,7 @@ use nix::unistd::Pid;
 
 use super::files::absolute_path;
 use super::listeners::{self, SocketId};
+use super::peers::PeerSocket;
 use super::tracer::{Answer, Call, OnExit, State};
 use crate::{Address, DNS_PORT, Network, REFUSALS_PER_TIMER, Target, sys};
 
@@ -200,6 +201,16 @@ impl State {
             Address::Ip(to) => self.check_ip(call, *to, network)?,
             _ => (self.check_unix(call, &address, network), Answer::Proceed),
         };
+        let is_service = matches!(access, Access::External { .. })
+            || network.routes.iter().any(|route| route.address == address);
+        if is_service
+            && call.number == libc::SYS_connect
+            && let Some(thread) = self.threads.get(&call.tid)
+        {
+            let socket = PeerSocket::new(thread.process, call.args[0] as i32);
+            self.peer_sockets.retain(PeerSocket::is_open);
+            self.peer_sockets.extend(socket);
+        }
         match access {
             Access::Internal => {}
             Access::External { is_service } => {

@@ -29,6 +29,7 @@ use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
+use super::peers::PeerSocket;
 use super::redirect::{self, Listing, Redirection};
 use super::sleepers::F_SETOWN_EX;
 use super::sqlite::separate_connection;
@@ -184,6 +185,8 @@ pub(super) struct State {
     pub(super) stops_at_executions: bool,
     /// The Unix sockets that the program has bound.
     pub(super) own_sockets: BTreeSet<SocketId>,
+    /// The sockets that the program has connected to services. Some may have been closed since.
+    pub(super) peer_sockets: Vec<PeerSocket>,
     /// Whether the program has finished starting, as declared by
     /// [`Supervisor::begin_work`](super::Supervisor::begin_work). Only from then on does a denied
     /// change count as essential to the program's work.
@@ -271,6 +274,7 @@ impl State {
             listings: BTreeMap::new(),
             stops_at_executions: false,
             own_sockets: BTreeSet::new(),
+            peer_sockets: Vec::new(),
             is_working: false,
             recent_refusals: 0,
             releases_children: false,
