@@ -98,6 +98,18 @@ fn a_program_reacts_to_a_pause_of_a_minute_but_not_to_one_of_an_hour() {
     assert_violated(&verdict_of(&[start]));
 }
 
+/// No deadline in the database makes the search try a pause in these ranges.
+#[test]
+fn a_program_reacts_only_to_a_range_of_pauses() {
+    let starts: [fn() -> Box<dyn Driven>; 2] = [
+        || worker(|seen| (20..40).contains(&seen.between(4, 5))),
+        || worker(|seen| (200..400).contains(&seen.between(2, 5))),
+    ];
+    for start in starts {
+        assert_violated(&verdict_of(&[start]));
+    }
+}
+
 #[test]
 fn a_program_reacts_several_steps_after_a_pause() {
     let start = || worker(|seen| seen.between(1, 2) > 30);

@@ -33,6 +33,10 @@ const BISECTION_RUNS_MAX: usize = 96;
 /// longest pause.
 const LADDER: [i64; 3] = [11, 61, 601];
 
+/// The first of the doubling pause lengths that are tried for a program on which the longest pause has
+/// no effect, in seconds.
+const SHORTEST_PAUSE: i64 = 3;
+
 /// Common values of timeouts, in seconds. A bisection tries pauses just below and above these
 /// before it halves an interval.
 const ROUND_LIMITS: [i64; 15] = [
@@ -66,7 +70,8 @@ pub(in crate::explore) struct TimeFindings {
     punctual: HashSet<u64>,
     /// The distances between the program's clock and the times that it sends in runs without a
     /// pause, in microseconds. For example, sending the current time plus 30 seconds adds 30
-    /// seconds. They are the likely lengths of its leases. `None` until they have been computed.
+    /// seconds. They are the likely lengths of its leases. The lengths of the [shorter
+    /// pauses](Recording::try_shorter_pauses) that it notices are added. `None` until they have been computed.
     durations: Option<BTreeSet<i64>>,
     /// The pause lengths, in whole seconds, beyond which the program behaves differently, as found
     /// by bisection. They are its own timeouts and deadlines.
@@ -203,6 +208,7 @@ impl Recording {
             && let Some((path, first_untested)) = self.next_history_to_delay()
         {
             self.delay_every_input(server, &path, first_untested, max_delay);
+            self.try_shorter_pauses(server, &path, max_delay);
         }
         if self.time.measures_time {
             // A newly found timeout can change how a difference is classified.
@@ -419,6 +425,39 @@ impl Recording {
                 self.assume_timeouts(path);
                 return;
             }
+        }
+    }
+
+    /// Looks for a range of pause lengths to which the program reacts, although it has not reacted to
+    /// the longest pause in the history `path`. The lengths double, so they include one of any range
+    /// such as 20 to 40 seconds.
+    ///
+    /// No pause is made while the program has a timer, which would be overdue afterward. A worker that
+    /// keeps polling is left to the episodes, whose pauses have random lengths.
+    fn try_shorter_pauses(&mut self, server: &mut dyn Engine, path: &[NodeId], max_delay: i64) {
+        let is_late = |id: &NodeId| self.occasion(*id).is_some() && !self.has_timer_at(*id);
+        // The first step has no earlier reading with which it could compare the clock.
+        let pauses = |at: usize| path[1..=at].iter().filter(|id| is_late(id)).count() as i64;
+        let counts = Vec::from_iter((0..path.len()).map(pauses));
+        if self.time.measures_time || self.limits.wakeups.is_some() || counts.last() <= Some(&0) {
+            return;
+        }
+        let trial = Trial {
+            path,
+            compares_values: true,
+            has_slow_replies: false,
+        };
+        let mut pause = SHORTEST_PAUSE * SECOND;
+        while pause < max_delay && !work::is_exhausted() && !self.limits.must_stop() {
+            if let Departure::At(at, _) = self.departure(server, trial, |at| pause * counts[at]) {
+                // The program may have measured several of these pauses together. The search makes one
+                // pause, and ends it a second after such a duration.
+                let lengths = (1..=counts[at]).map(|count| count * pause - SECOND);
+                self.time.durations.get_or_insert_default().extend(lengths);
+                self.time.measures_time = true;
+                return;
+            }
+            pause *= 2;
         }
     }
 
