@@ -71,6 +71,9 @@ pub fn rewriting_explorer(
     if case.has_default_clock {
         explorer = explorer.default_clock();
     }
+    if case.has_default_max_delay {
+        explorer = explorer.default_max_delay();
+    }
     if case.live.has_first_job {
         explorer = explorer.of_lasting_workers();
     }

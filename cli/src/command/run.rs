@@ -124,9 +124,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
     /// Longest time for which a delay may pause a copy. The time is simulated, so the check does
-    /// not wait for it
-    #[arg(long, value_name = "DURATION", default_value = "1h")]
-    max_delay: String,
+    /// not wait for it [default: 1h, or as long as it takes to outlast a lease of up to a day]
+    #[arg(long, value_name = "DURATION")]
+    max_delay: Option<String>,
     /// Service other than the database that the program may call, as HOST:PORT or a URL
     /// (repeatable). Plain HTTP calls to localhost are tried in different orders, like SQL
     /// statements. Rowlock cannot reorder other calls, such as those to Redis or over HTTPS, so
@@ -274,9 +274,13 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         single_server: args.single_server,
         pooler: args.pooler,
         bounds: Bounds {
-            max_delay_ms: duration("--max-delay", &args.max_delay)?.as_millis() as u64,
+            max_delay_ms: match &args.max_delay {
+                Some(text) => duration("--max-delay", text)?.as_millis() as u64,
+                None => faults.max_delay_ms,
+            },
             ..faults
         },
+        has_default_max_delay: args.max_delay.is_none(),
         guarantees,
         ignore: args.ignore.clone(),
         properties,

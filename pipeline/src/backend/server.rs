@@ -278,6 +278,13 @@ impl<'a> Server<'a> {
             self.searched.case.bounds = saved.narrow(&self.searched.case.bounds);
             let bounds = &mut self.searched.case.bounds;
             bounds.delays = delays.map(|delays| saved.delays_within(delays, bounds));
+            // The search that has found this order may have made a longer delay because of a lease.
+            if let Some(length) = moves
+                .delay()
+                .filter(|_| self.original.has_default_max_delay)
+            {
+                bounds.max_delay_ms = length.as_millis() as u64;
+            }
             let saved_events = &saved.file.schedule.events;
             let (mut result, events) = self.on_proxy(interrupt, |proxy, options| {
                 proxy.follow(&options, moves, saved_events)
@@ -299,13 +306,18 @@ impl<'a> Server<'a> {
         }
     }
 
-    /// Finds out whether something can expire, such as a lease, and gives the case one delay if so. The
-    /// searches for fixes then have that delay too.
+    /// Finds out whether something can expire, such as a lease, and gives the case one delay if so. By
+    /// default, that delay outlasts a lease of up to a day. The searches for fixes then have it too.
     fn find_expiry(&mut self, interrupt: Interrupt<'_>) -> Result<Expiry, ProxyError> {
         match self.on_proxy(interrupt, |proxy, options| proxy.find_expiry(&options)) {
             // If a limit has stopped the experiment, the search finds out by itself or states that limit.
             Ok(Expiry::WithinMaxDelay) | Err(ProxyError::Unsupported(_)) => {
                 self.searched.case.bounds.delays = Some(1);
+                Ok(Expiry::WithinMaxDelay)
+            }
+            Ok(Expiry::LongLease { delay_ms }) => {
+                self.searched.case.bounds.delays = Some(1);
+                self.searched.case.bounds.max_delay_ms = delay_ms;
                 Ok(Expiry::WithinMaxDelay)
             }
             other => other,

@@ -318,6 +318,7 @@ impl Proxy {
         // Waiting for an unfinished job takes many wake-ups, whose steps are not compared.
         let options = &SearchOptions {
             finishes_jobs: false,
+            records_values: true,
             ..*options
         };
         self.forget_other_setup(options)?;

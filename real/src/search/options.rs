@@ -37,6 +37,8 @@ pub struct SearchOptions<'a> {
     /// Whether such workers are followed further, in one order, as long as a property that is checked at
     /// the end is false. Otherwise the job of such a run counts as unfinished at once.
     pub finishes_jobs: bool,
+    /// Whether a run in which all processes finish records the values in the final rows.
+    pub records_values: bool,
     /// Whether a search of all orders first covers those without a fault, and then those with each kind
     /// of fault alone. It has then established something even if its [budget](rowlock_model::work) ends.
     pub divides_faults: bool,
@@ -74,6 +76,7 @@ impl<'a> SearchOptions<'a> {
             orders: Orders::All,
             wakeups: None,
             finishes_jobs: true,
+            records_values: false,
             divides_faults: false,
             precedes_episodes: false,
             keeps_going: false,

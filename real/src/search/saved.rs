@@ -45,6 +45,14 @@ impl SavedMoves {
         Vec::from_iter(self.order.iter().filter_map(|(_, chosen)| chosen.fault()))
     }
 
+    /// Returns the length of the delays among the moves, if there are any.
+    pub fn delay(&self) -> Option<Duration> {
+        self.order.iter().find_map(|(_, chosen)| match chosen {
+            Move::Delay(length) => Some(*length),
+            _ => None,
+        })
+    }
+
     /// Applies the settings to `policy`, and returns the moves up to the first one of a process that
     /// `case` does not have.
     pub(super) fn restore(&self, policy: &mut Policy, case: &Case) -> Order {

@@ -62,6 +62,8 @@ pub struct ProgramScenario {
     pub pooler: u8,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
+    /// Whether the longest delay in `bounds` is only a default, because the user has not chosen one.
+    pub has_default_max_delay: bool,
     /// The built-in checks.
     pub guarantees: Vec<Guarantee>,
     /// The tables and columns that `no race` does not compare.
@@ -244,6 +246,7 @@ impl ProgramScenario {
                 SetupStep::Program(Launch::Command(command_line(&self.setup_command, texts)))
             })),
             bounds,
+            has_default_max_delay: self.has_default_max_delay,
             pooler: self.pooler,
             // The requests of a single server conflict within one process.
             needs_contention: processes.len() > 1,

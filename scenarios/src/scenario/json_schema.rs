@@ -217,7 +217,8 @@ struct Bounds {
     faults: Option<String>,
     /// The longest time for which a process with a `command` may be paused, such as `"20s"`. For a
     /// process with steps, a server timeout that it sets, such as `lock_timeout`, expires without
-    /// `clock` only if it is at most this long. The default is one hour.
+    /// `clock` only if it is at most this long. The default is one hour, but a search then pauses for
+    /// longer to outlast a lease of up to a day.
     max_delay: Option<String>,
 }
 

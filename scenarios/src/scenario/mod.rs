@@ -154,6 +154,9 @@ pub struct Case {
     /// Whether the case has no programs and its file leaves out `bounds.clock`. A check then allows one clock
     /// advance if the code compares a time with the clock.
     pub has_default_clock: bool,
+    /// Whether the user has not set `bounds.max_delay`. A search then makes a longer pause if it takes one to
+    /// outlast a lease of up to a day.
+    pub has_default_max_delay: bool,
     /// The names or labels of the only processes that may crash, or none if all may.
     pub crash_only: Vec<Arc<str>>,
     /// The points at which statements can be preempted. Applies to the exploration and is the
@@ -218,6 +221,7 @@ impl Case {
             live: Live::default(),
             bounds: Bounds::default(),
             has_default_clock: false,
+            has_default_max_delay: false,
             crash_only: Vec::new(),
             granularity: Granularity::default(),
             pooler: 0,

@@ -243,7 +243,7 @@ fn case(
     table.ignore(&["databases", "isolation"]);
     let (setup_steps, setup) = super::setup::read(&mut table, database, reader);
     let mut live = Live::read(&mut table, database, reader);
-    let (bounds, sets_clock, crash_only) = bounds(&mut table, &mut live, reader);
+    let (bounds, stated, crash_only) = bounds(&mut table, &mut live, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
     let found_rows = table.boolean(reader, "found_rows").unwrap_or(false)
@@ -309,7 +309,8 @@ fn case(
         setup_steps,
         live,
         bounds,
-        has_default_clock: !sets_clock && !processes.iter().any(Process::is_program),
+        has_default_clock: !stated.has_clock && !processes.iter().any(Process::is_program),
+        has_default_max_delay: !stated.has_max_delay,
         crash_only,
         granularity,
         pooler,
@@ -383,12 +384,19 @@ fn guarantees(table: &mut Table<'_>, reader: &mut Reader) -> Vec<Guarantee> {
     found
 }
 
-/// Parses `bounds`. Also returns whether it has the key `clock`, and the items of its key `crash_only`.
+/// The keys of `bounds` whose defaults a check may exceed, unless the file has them.
+#[derive(Clone, Copy, Default)]
+struct StatedBounds {
+    has_clock: bool,
+    has_max_delay: bool,
+}
+
+/// Parses `bounds`. Also returns which keys it has, and the items of its key `crash_only`.
 fn bounds(
     table: &mut Table<'_>,
     live: &mut Live,
     reader: &mut Reader,
-) -> (Bounds, bool, Vec<Text>) {
+) -> (Bounds, StatedBounds, Vec<Text>) {
     let mut bounds = Bounds::default();
     let nested = table.table(reader, "bounds", "bounds");
     let has = |key: &str| nested.as_ref().is_some_and(|bounds| bounds.has(key));
@@ -399,9 +407,12 @@ fn bounds(
         allow_all_faults(&mut bounds);
     }
     let Some(mut table) = nested else {
-        return (bounds, false, Vec::new());
+        return (bounds, StatedBounds::default(), Vec::new());
     };
-    let sets_clock = table.has("clock");
+    let stated = StatedBounds {
+        has_clock: table.has("clock"),
+        has_max_delay: table.has("max_delay"),
+    };
     let fields = [
         ("crashes", &mut bounds.crashes),
         ("kills", &mut bounds.kills),
@@ -444,7 +455,7 @@ fn bounds(
         reader.problem(span, message);
     }
     table.finish(reader);
-    (bounds, sets_clock, crash_only.unwrap_or_default())
+    (bounds, stated, crash_only.unwrap_or_default())
 }
 
 /// Rejects the bounds on time that apply to none of the processes.

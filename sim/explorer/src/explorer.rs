@@ -73,6 +73,7 @@ pub struct Explorer {
     detect_crashes_immediately: bool,
     allow_blocked_forever: bool,
     has_default_clock: bool,
+    has_default_max_delay: bool,
     has_lasting_workers: bool,
     granularity: Granularity,
     pub(crate) reductions: Reductions,
@@ -168,6 +169,7 @@ impl Explorer {
             detect_crashes_immediately: false,
             allow_blocked_forever: false,
             has_default_clock: false,
+            has_default_max_delay: false,
             has_lasting_workers: false,
             granularity: Granularity::default(),
             reductions: Reductions::default(),
@@ -299,6 +301,15 @@ impl Explorer {
     #[must_use]
     pub fn default_clock(mut self) -> Explorer {
         self.has_default_clock = true;
+        self
+    }
+
+    /// Declares that [`Bounds::max_delay_ms`] is a default and not the user's choice. A search then
+    /// pauses a program for longer if it takes that to outlast a lease of up to a day.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn default_max_delay(mut self) -> Explorer {
+        self.has_default_max_delay = true;
         self
     }
 
@@ -596,6 +607,7 @@ impl Explorer {
                 global.db.track_only_observed();
             }
             global.config.has_lasting_workers = self.has_lasting_workers;
+            global.config.has_default_max_delay = self.has_default_max_delay;
             global.config.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
                 MemoMode::On if self.verifies_memoization => MemoMode::Verified,
                 mode => mode,

@@ -10,6 +10,7 @@ mod elapsed_time;
 mod event_loop;
 mod flow;
 mod leaks;
+mod leases;
 mod mysql;
 mod requests;
 mod server;

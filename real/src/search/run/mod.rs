@@ -10,13 +10,13 @@ mod turns;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::Property;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::leftover::Leftover;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::Event;
+use rowlock_model::{Property, Value};
 use rowlock_oracle::{Access, KnownTurn, Oracle, Run, judge};
 use rowlock_program::seed;
 use rowlock_scenarios::Case;
@@ -275,6 +275,8 @@ pub(crate) struct RunRecord {
     /// The outcome and the logged accesses, which are compared with the serial runs. It is `None`
     /// if the plan has no oracle to compare with, or if a violation has already ended the run.
     pub(crate) outcome: Option<(Run, Vec<Access>)>,
+    /// The values in all rows at the end, if the options [ask for them](SearchOptions::records_values).
+    pub(crate) final_values: Vec<Value>,
     /// The status of each HTTP response, with the target of a redirect.
     pub(crate) answers: Vec<String>,
     pub(crate) activity: Activity,

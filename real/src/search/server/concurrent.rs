@@ -304,6 +304,11 @@ pub(super) fn follow(
     if let Some(tracker) = run.tracker() {
         tracker.complete(&mut path.steps);
     }
+    if plan.options.records_values && run.is_finished() {
+        for row in run.tables()?.iter().flat_map(|table| &table.rows) {
+            record.final_values.extend_from_slice(row);
+        }
+    }
     if record.has_resting_worker || (case.live.has_first_job && run.policy.wakeups.is_some()) {
         polling::finish_work(run, checks, plan.options, &mut record)?;
         return Ok(record);

@@ -7,14 +7,18 @@
 //! Each experiment pauses a process after one of its commits, and lets the others run. It makes that
 //! run twice, once with a delay during the pause. If a lease expires, another process takes over and
 //! so makes other steps. A program that only stores a time such as `created_at` makes the same steps.
+//! A deadline that changes only a written value, such as a status, shows in the final rows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rowlock_model::Value;
+
 use crate::halt::{Discarded, Halt};
 use crate::search::options::SearchOptions;
 use crate::search::run::{
-    Move, Order, Path, Prefix, Processes, RunPlan, RunRecord, Runner, possible_work, retry,
+    Footprint, Move, Order, Path, Prefix, Processes, RunPlan, RunRecord, Runner, possible_work,
+    retry,
 };
 
 /// The experiments also try a delay that is this many times `Bounds::max_delay_ms`, to notice a lease
@@ -22,15 +26,25 @@ use crate::search::run::{
 /// is thus not taken for a lease.
 const LONG_DELAY_FACTOR: u64 = 25;
 
-/// Whether the passing of time changes what the programs of a case do, as when a lease expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The multiples of `Bounds::max_delay_ms` that are tried for a lease which only the long delay outlasts.
+/// The search gets the first that suffices, so that as little else as possible expires.
+const LEASE_FACTORS: [u64; 3] = [3, 7, 13];
+
+/// Whether the passing of time changes what the programs of a case do, as when a lease expires. If several
+/// variants apply, the last one decides about the search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Expiry {
-    /// The programs made the same steps with and without a delay.
+    /// The programs did the same with and without a delay.
     NotSeen,
-    /// A delay of `Bounds::max_delay_ms` changes their steps.
-    WithinMaxDelay,
-    /// Only a longer delay changes their steps.
+    /// Only a delay that is longer than `Bounds::max_delay_ms` changes their steps.
     BeyondMaxDelay,
+    /// A delay of `Bounds::max_delay_ms` changes their steps or the values that they write.
+    WithinMaxDelay,
+    /// That bound is only a default, and one process writes a later deadline that another one notices.
+    LongLease {
+        /// The length of a delay that outlasts this lease.
+        delay_ms: u64,
+    },
 }
 
 /// Runs the experiments. The `runner` must stop each program before it first reads the clock.
@@ -47,6 +61,7 @@ pub(crate) fn find_expiry(
     let mut groups = BTreeSet::from([&processes[0].group]);
     while let Some(start) = starts.pop() {
         let serial = run(runner, options, &start)?;
+        let mut affected = BTreeSet::new();
         let first_moves = possible_work(&serial.path.start).into_iter();
         let of_new_groups = first_moves.filter(|(at, _)| groups.insert(&processes[*at].group));
         starts.extend(of_new_groups.map(|first| vec![first]));
@@ -56,11 +71,41 @@ pub(crate) fn find_expiry(
                 .then(|| run(runner, options, &order))
                 .transpose()?;
             let usual = paused.as_ref().unwrap_or(&serial);
-            if is_changed_by_delay(runner, options, usual, length, long_delay_ms)? {
-                if is_changed_by_delay(runner, options, usual, length, max_delay_ms)? {
+            let after = |runner: &mut dyn Runner, ms| delayed(runner, options, usual, length, ms);
+            let long = after(runner, long_delay_ms)?;
+            if are_alike(usual, &long) && usual.final_values == long.final_values {
+                continue;
+            }
+            let short = after(runner, max_delay_ms)?;
+            if !are_alike(usual, &short)
+                || has_switched_value(&usual.final_values, &short.final_values, &long.final_values)
+            {
+                if !options.case.has_default_max_delay {
                     return Ok(Expiry::WithinMaxDelay);
                 }
-                expiry = Expiry::BeyondMaxDelay;
+                expiry = expiry.max(Expiry::WithinMaxDelay);
+            }
+            if are_alike(&short, &long) {
+                continue;
+            }
+            expiry = expiry.max(Expiry::BeyondMaxDelay);
+            // A process that has noticed a deadline at an earlier point does not owe it to this commit.
+            let writer = order[..length].last().map(|(process, _)| *process);
+            let mut has_rival = false;
+            for at in 0..processes.len() {
+                if work(&short, |it| it == at) != work(&long, |it| it == at) {
+                    has_rival |= affected.insert(at) && writer.is_some_and(|writer| writer != at);
+                }
+            }
+            if has_rival && options.case.has_default_max_delay {
+                let mut delay_ms = long_delay_ms;
+                for shorter_ms in LEASE_FACTORS.map(|factor| factor * max_delay_ms) {
+                    if are_alike(&after(runner, shorter_ms)?, &long) {
+                        delay_ms = shorter_ms;
+                        break;
+                    }
+                }
+                expiry = expiry.max(Expiry::LongLease { delay_ms });
             }
         }
     }
@@ -103,30 +148,58 @@ fn pauses(path: &Path) -> Vec<(usize, Order)> {
     pauses
 }
 
-/// Repeats the run `usual` with a delay of `delay_ms` after `length` steps, and returns whether the
-/// programs behave differently. The values that they write are not compared.
-fn is_changed_by_delay(
+/// Repeats the run `usual` with a delay of `delay_ms` after `length` steps.
+fn delayed(
     runner: &mut dyn Runner,
     options: &SearchOptions<'_>,
     usual: &RunRecord,
     length: usize,
     delay_ms: u64,
-) -> Result<bool, Halt> {
+) -> Result<RunRecord, Halt> {
     // A run can only be delayed by the maximum of its case.
     let case = &mut options.case.clone();
     case.bounds.max_delay_ms = delay_ms;
     let mut order = usual.path.order();
     order.insert(length, (0, Move::Delay(Duration::from_millis(delay_ms))));
-    let delayed = run(runner, &SearchOptions { case, ..*options }, &order)?;
-    let behavior = |record: &RunRecord| {
-        let steps = record.path.steps.iter();
-        let work = steps.filter(|step| !step.choice.1.is_fault());
-        let steps = work.map(|step| (step.choice, step.signature, step.footprint.clone()));
-        (
-            Vec::from_iter(steps),
-            record.answers.clone(),
-            record.breaches.len(),
-        )
-    };
-    Ok(behavior(&delayed) != behavior(usual))
+    run(runner, &SearchOptions { case, ..*options }, &order)
+}
+
+/// Returns the steps of a run that belong to the processes which `is_selected` accepts, without faults
+/// and without the values that they write.
+fn work(
+    record: &RunRecord,
+    is_selected: impl Fn(usize) -> bool,
+) -> Vec<((usize, Move), u64, &Footprint)> {
+    let steps = record.path.steps.iter();
+    let work = steps.filter(|step| is_selected(step.choice.0) && !step.choice.1.is_fault());
+    Vec::from_iter(work.map(|step| (step.choice, step.signature, &step.footprint)))
+}
+
+/// Returns whether the programs have behaved alike in two runs, apart from the values that they write.
+fn are_alike(a: &RunRecord, b: &RunRecord) -> bool {
+    work(a, |_| true) == work(b, |_| true)
+        && a.answers == b.answers
+        && a.breaches.len() == b.breaches.len()
+}
+
+/// Returns whether the `short` delay has changed a final value in the way in which the `long` one has.
+/// Such a value shows that a deadline has passed. In contrast, a timestamp differs in all three runs.
+fn has_switched_value(usual: &[Value], short: &[Value], long: &[Value]) -> bool {
+    let mut values = usual.iter().zip(short).zip(long);
+    usual.len() != short.len()
+        || values.any(|((usual, short), long)| usual != short && short == long)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timestamp_shows_no_deadline_but_a_flag_does() {
+        let row = |time, is_late| [Value::Int(time), Value::Bool(is_late)];
+        let usual = row(0, false);
+        assert!(!has_switched_value(&usual, &row(1, false), &row(25, false)));
+        assert!(has_switched_value(&usual, &row(1, true), &row(25, true)));
+        assert!(has_switched_value(&usual, &[], &[]));
+    }
 }

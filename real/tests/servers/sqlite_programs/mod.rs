@@ -264,11 +264,21 @@ fn only_a_comparison_with_the_clock_lets_something_expire() {
         )
     };
     let stamps = "INSERT INTO u VALUES (unixepoch()) | INSERT INTO u VALUES (datetime('now'))";
+    let session = "INSERT INTO u VALUES (unixepoch() + 7200) RETURNING rowid \
+                   | if SELECT 1 FROM u WHERE rowid = $last AND n > unixepoch() | UPDATE t SET n = n + 1";
+    let status = "UPDATE t SET n = unixepoch() + 30 | INSERT INTO u SELECT n < unixepoch() FROM t";
     for (script, expected) in [
         (&*lease("unixepoch()", "30"), Expiry::WithinMaxDelay),
         (&lease("julianday()", "0.01"), Expiry::WithinMaxDelay),
         (&lease("$last", "30"), Expiry::WithinMaxDelay),
-        (&lease("$last", "7200"), Expiry::BeyondMaxDelay),
+        (
+            &lease("$last", "7200"),
+            Expiry::LongLease {
+                delay_ms: 3 * 3_600_000,
+            },
+        ),
+        (session, Expiry::BeyondMaxDelay),
+        (status, Expiry::WithinMaxDelay),
         (stamps, Expiry::NotSeen),
     ] {
         let case = parse("DELETE", "", &[script; 2]);

@@ -14,6 +14,7 @@ use rowlock_model::{Outcome, work};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::leases::LONGEST_LEASE_MICROS;
 use crate::state::programs::START_REQUEST;
 use crate::state::trie::{Action, Pending};
 
@@ -54,6 +55,16 @@ impl Explorer {
         let mut events = Vec::new();
         let found = self.run_limited(|run, _| {
             run.switch_plans(&saved.plans);
+            // The search that has found this order may have made a longer pause because of a lease.
+            let advances = saved.events.iter().filter_map(|event| match event.choice {
+                Choice::Advance(by) => Some(by),
+                _ => None,
+            });
+            if run.global.config.has_default_max_delay
+                && advances.fold(0, i64::saturating_add) > run.global.max_delay_micros()
+            {
+                run.global.outlast_lease(LONGEST_LEASE_MICROS);
+            }
             run.global.set_preemptions(run.bounds.preemptions);
             let mut verdict;
             (verdict, events) = run.follow_once(saved, delays, Unlike::Added)?;

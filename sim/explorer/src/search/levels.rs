@@ -129,6 +129,27 @@ impl ActiveExploration {
         is_new || work::is_exhausted()
     }
 
+    /// Lets the pauses of the following searches outlast every lease of up to a day, unless the user has
+    /// limited them. Returns whether that has made them longer, or a limit has ended the experiment,
+    /// which the next search then reports.
+    fn outlast_leases(&mut self) -> Result<bool, ExploreError> {
+        if !self.global.config.has_default_max_delay {
+            return Ok(false);
+        }
+        let length = match self.global.longest_lease() {
+            Ok(Some(length)) => length,
+            Ok(None) => return Ok(work::is_exhausted()),
+            Err(ExploreError::Interrupted(_)) => return Ok(true),
+            Err(error) => return Err(error),
+        };
+        self.global.outlast_lease(length);
+        let [pause, lease] = [self.global.longest_pause_micros(), length]
+            .map(|micros| duration_text(micros.unsigned_abs() / 1_000));
+        let clause = format!("pauses of up to {pause} for a lease of {lease}");
+        self.scope.omissions.insert(clause);
+        Ok(true)
+    }
+
     /// Searches with no delays, and then with one more delay per run each time. A delay is a pause
     /// of a program, or a statement that is held back. For each number of delays, or
     /// *level*, `search` is called [once per bound on preemptions](Self::in_passes).
@@ -173,6 +194,7 @@ impl ActiveExploration {
                 self.begin_level(0);
                 let has_timeouts = self.programs().any(|p| !p.time_use().timeouts.is_empty());
                 has_more |= is_new || has_timeouts || self.global.is_time_measured();
+                has_more |= self.outlast_leases()?;
                 last.counts.program_runs = self.program_runs();
             }
             last.scope.delays = Some(DelayLevel {

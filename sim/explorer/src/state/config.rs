@@ -65,13 +65,17 @@ pub(crate) struct Config {
     /// The time at which the processes start, in microseconds since 1970, rounded down to the 10 ms
     /// resolution of external programs' clocks (`TIME_GRID`).
     pub(crate) start_time: i64,
-    /// The longest time for which a process may be stalled (`Bounds::max_delay_ms`), in units of
-    /// `TIME_GRID`, which is 10 ms.
+    /// `Bounds::max_delay_ms`, in units of `TIME_GRID`, which is 10 ms.
     pub(crate) max_delay_steps: u32,
+    /// Whether `max_delay_steps` is Rowlock's default instead of a value that the user has set.
+    pub(crate) has_default_max_delay: bool,
+    /// The longest time for which a process may be stalled, in the same unit. It exceeds
+    /// `max_delay_steps` only in order to outlast a [lease](super::leases).
+    pub(crate) longest_pause_steps: u32,
     /// For each `ProcessSpec`, what is known about how its program depends on time. This is updated
     /// whenever a search with another bound on delays begins.
     pub(crate) time_use: Vec<TimeUse>,
-    /// Whether the search also stalls a process for the maximum time, `max_delay_steps`, and not
+    /// Whether the search also stalls a process for the maximum time, `longest_pause_steps`, and not
     /// only until the known deadlines. This applies only if some code computes with the time, so
     /// that it may have a deadline that is not known.
     pub(crate) has_longest_pauses: bool,

@@ -399,7 +399,7 @@ impl GlobalState {
         let pauses = self.state.processes.iter().map(|process| process.pause);
         let left = pauses.filter(|pause| pause.is_paused());
         let left = left.map(|pause| i64::from(pause.steps_left()) * TIME_GRID);
-        left.chain(pausing.first().map(|_| self.max_delay_micros()))
+        left.chain(pausing.first().map(|_| self.longest_pause_micros()))
             .min()
     }
 
@@ -445,6 +445,26 @@ impl GlobalState {
         i64::from(self.config.max_delay_steps) * TIME_GRID
     }
 
+    pub(crate) fn longest_pause_micros(&self) -> i64 {
+        i64::from(self.config.longest_pause_steps) * TIME_GRID
+    }
+
+    /// Appends the deadlines of code that computes with the time, which the server cannot derive. The
+    /// known time limits of the programs count from the time `since`.
+    pub(super) fn add_measured_deadlines(&mut self, since: i64, out: &mut Vec<i64>) {
+        if self.db.usage_summary().time_uses.inspects_clock {
+            // A clock experiment reports the first millisecond after a deadline.
+            let found = self.deadlines_by_experiment();
+            out.extend(found.into_iter().map(|at| at - MARGIN_MICROS));
+        }
+        // Add a second, which a program that rounds its clock to seconds needs to see the limit
+        // pass.
+        let since = since + 1_000_000 - MARGIN_MICROS;
+        let uses = self.config.time_use.iter();
+        let lengths = uses.flat_map(|time_use| &time_use.limits);
+        out.extend(lengths.map(|micros| since + micros));
+    }
+
     /// Returns whether an advance makes a statement exceed a timeout that no client has set.
     fn reaches_default_timeout(&mut self, by: i64) -> bool {
         let end = self.db.now_micros() + by;
@@ -465,22 +485,8 @@ impl GlobalState {
             self.db.deadlines(&mut stops);
         }
         if let Some(limit) = limit.filter(|_| self.is_time_measured()) {
-            if self.db.usage_summary().time_uses.inspects_clock {
-                // A clock experiment reports the first millisecond after a deadline. Subtract it,
-                // because every stop is moved past its deadline below.
-                let found = self.deadlines_by_experiment();
-                stops.extend(found.into_iter().map(|at| at - MARGIN_MICROS));
-            }
-            // Each of a program's known time limits counts from the start of the oldest pause. Add
-            // a second, which a program that rounds its clock to seconds needs to see the limit
-            // pass.
-            let since = now + limit - self.max_delay_micros() + 1_000_000 - MARGIN_MICROS;
-            let lengths = self
-                .config
-                .time_use
-                .iter()
-                .flat_map(|time_use| &time_use.limits);
-            stops.extend(lengths.map(|micros| since + micros));
+            let oldest_pause = now + limit - self.longest_pause_micros();
+            self.add_measured_deadlines(oldest_pause, &mut stops);
         }
         // Skip deadlines very close to now. They come from timestamps that have just been stored,
         // such as `updated_at = now()`, and not from leases.
@@ -539,7 +545,7 @@ impl GlobalState {
         for process in 0..self.state.processes.len() {
             let left = match self.pause(process) {
                 pause if pause.is_paused() => pause.steps_left(),
-                _ if pausing.contains(&process) => self.config.max_delay_steps,
+                _ if pausing.contains(&process) => self.config.longest_pause_steps,
                 _ => continue,
             };
             let may_resume = target != Some(Target::Timer);

@@ -433,6 +433,8 @@ impl GlobalState {
             is_live: specs.iter().any(|spec| spec.live.is_some()),
             start_time: coarse_time(db.now_micros()),
             max_delay_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
+            has_default_max_delay: false,
+            longest_pause_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
             time_use: vec![TimeUse::default(); specs.len()],
             has_longest_pauses: true,
             has_lasting_workers: false,

@@ -53,7 +53,7 @@ impl Learned {
 
 /// Flags that record whether certain things have happened in any run of the search. They determine
 /// the notes, the scope and whether the verdict is `vacuous`. No reduction depends on them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
     /// Whether processes have conflicted: one blocked, was aborted, or accessed an object that
     /// another had written on the same path.

@@ -35,6 +35,7 @@ pub(crate) mod graph;
 pub(crate) mod hash;
 pub(crate) mod history;
 pub(crate) mod learned;
+pub(crate) mod leases;
 pub(crate) mod live;
 pub(crate) mod lookahead;
 pub(crate) mod monitor;

@@ -1,0 +1,74 @@
+//! Searches of scripted programs whose deadlines lie beyond the default of the longest delay.
+
+use rowlock_explorer::Explorer;
+use rowlock_model::verdict::{Exploration, Verdict};
+use rowlock_program::Exit;
+use rowlock_program::driver::Driven;
+
+use crate::event_loop::{Event, EventLoop, in_memory};
+use crate::support::engine;
+use crate::timers::{assert_violated, explorer};
+
+const SETUP: &str = "CREATE TABLE job (until timestamptz, done bool); INSERT INTO job VALUES (NULL, false); \
+                     CREATE TABLE login (owner int, until timestamptz); CREATE TABLE log (n int)";
+
+/// Returns a search of two programs, in which a second row in `log` is a violation.
+fn search(starts: [fn() -> Box<dyn Driven>; 2]) -> Explorer {
+    explorer(engine(), &starts.map(in_memory))
+        .setup(SETUP)
+        .at_end("one row", "SELECT 1 FROM log HAVING count(*) > 1")
+}
+
+fn by_default(starts: [fn() -> Box<dyn Driven>; 2]) -> Exploration {
+    search(starts).default_max_delay().run().unwrap()
+}
+
+/// Returns a worker that takes a lease of `HOURS`, and does the job without checking that lease again.
+fn worker<const HOURS: u32>() -> Box<dyn Driven> {
+    let claim = format!(
+        "UPDATE job SET until = now() + interval '{HOURS} hours' \
+         WHERE NOT done AND (until IS NULL OR until < now()) RETURNING 'claimed'"
+    );
+    EventLoop::start(move |program, event| match event {
+        Event::Start => program.connect(),
+        Event::Connected => program.send("claim", &claim),
+        Event::Reply("claim") if program.reply_contains("claimed") => {
+            program.send(
+                "work",
+                "UPDATE job SET done = true; INSERT INTO log VALUES (1)",
+            );
+        }
+        _ => program.exit(Exit::Success),
+    })
+}
+
+/// Returns a program that logs in for two hours, and fails if its session is not valid afterward.
+fn user<const OWNER: u32>() -> Box<dyn Driven> {
+    let login = format!("INSERT INTO login VALUES ({OWNER}, now() + interval '2 hours')");
+    let check = format!("SELECT 'valid' FROM login WHERE until > now() AND owner = {OWNER}");
+    EventLoop::start(move |program, event| match event {
+        Event::Start => program.connect(),
+        Event::Connected => program.send("login", &login),
+        Event::Reply("login") => program.send("check", &check),
+        _ if program.reply_contains("valid") => program.exit(Exit::Success),
+        _ => program.exit(Exit::Status(1)),
+    })
+}
+
+#[test]
+fn a_pause_outlasts_a_lease_of_up_to_a_day() {
+    assert_violated(&by_default([worker::<2>; 2]).verdict);
+    assert_violated(&by_default([worker::<24>; 2]).verdict);
+    assert_eq!(by_default([worker::<48>; 2]).verdict, Verdict::Holds);
+}
+
+#[test]
+fn a_longest_delay_that_the_user_has_chosen_is_kept() {
+    let found = search([worker::<2>; 2]).run().unwrap();
+    assert_eq!(found.verdict, Verdict::Holds);
+}
+
+#[test]
+fn a_login_session_is_no_lease() {
+    assert_eq!(by_default([user::<1>, user::<2>]).verdict, Verdict::Holds);
+}
