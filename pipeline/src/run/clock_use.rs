@@ -51,7 +51,8 @@ const PLAIN_CALLS: [&str; 9] = [
 pub(super) fn may_compare_with_clock(case: &Case) -> bool {
     let mut sent = Vec::from_iter(case.queries().map(|(_, sql)| sql));
     for process in &case.processes {
-        sent.extend(process.steps().iter().filter_map(|step| step.sql()));
+        let steps = process.steps().iter().filter_map(|step| step.sql());
+        sent.extend(steps.map(|sql| &**sql));
         sent.extend(process.connect.as_ref().map(|script| &*script.text));
     }
     let setups = Vec::from_iter(case.setup_scripts().map(|setup| &*setup.text));
