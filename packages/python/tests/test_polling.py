@@ -231,7 +231,7 @@ def test_a_lost_job_does_not_pass_on_a_server_whose_clock_cannot_be_set(tmp_path
     finally:
         shutil.rmtree(temporary)
     assert status == 3, report
-    assert "a job was left unfinished after a crash" in report
+    assert "delay not checked" in report
     assert "pass `--faults " in report
 
 
