@@ -132,7 +132,7 @@ fn a_migration_may_end_in_the_transaction_that_its_tool_commits() {
     let index = "COMMIT; CREATE INDEX CONCURRENTLY ON counter (n); BEGIN;";
     let start = "UPDATE counter SET n = 5";
     let text = check_directory(&[("db/2_b.sql", index), ("db/3_c.sql", start)], 1);
-    assert_contains(&text, "n = 6");
+    assert_contains(&text, "1 row (5)");
 }
 
 #[test]

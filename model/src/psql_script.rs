@@ -112,7 +112,7 @@ pub fn translate_concurrent(script: &str) -> Translation {
 }
 
 fn translate_for_roles(script: &str, roles: &Roles) -> Translation {
-    let is_dump = script.contains("-- PostgreSQL database dump");
+    let is_dump = script.contains(dump::HEADING);
     let connects = script.lines().any(|line| line.starts_with("\\connect "));
     let mut dump = Dump::default();
     let mut out = Translation::default();
@@ -122,6 +122,7 @@ fn translate_for_roles(script: &str, roles: &Roles) -> Translation {
     loop {
         let start = skip_trivia(script, at);
         out.sql.push_str(&script[at..start]);
+        dump.read_comments(&script[at..start]);
         let rest = &script[start..];
         if rest.is_empty() {
             out.omissions = dump.omissions;

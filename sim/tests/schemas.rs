@@ -386,6 +386,24 @@ fn a_dump_without_the_end_markers_of_its_data_gets_an_error_that_says_so() {
 }
 
 #[test]
+fn a_dump_may_drop_objects_that_do_not_exist() {
+    // These are statements of `pg_dump --clean --quote-all-identifiers`.
+    let script = r#"-- PostgreSQL database dump
+        DROP POLICY "p" ON "aux"."t";
+        ALTER TABLE ONLY "aux"."t" DROP CONSTRAINT "t_pkey";
+        DROP TABLE "aux"."t";
+        DROP EXTENSION "pgcrypto";
+        DROP SCHEMA "public";
+        DROP SCHEMA "aux";
+        CREATE SCHEMA "aux";
+        CREATE SCHEMA "public";
+        CREATE TABLE "aux"."t" ("id" integer);
+        CREATE INDEX "i" ON "aux"."t" USING "btree" ("id");"#;
+    let db = load(script).unwrap_or_else(|error| panic!("{error}"));
+    check(&db, "SELECT count(*) FROM aux.t => 0");
+}
+
+#[test]
 fn grants_to_roles_that_the_setup_creates_are_kept() {
     let script = "CREATE TABLE t (id int); CREATE TABLE u (id int); CREATE ROLE reader;
         GRANT SELECT ON t TO reader; GRANT SELECT ON u TO absent;";

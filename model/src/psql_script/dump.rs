@@ -4,6 +4,9 @@ use super::roles::Roles;
 use super::{Word, after, starts_with};
 use crate::sql_text::unquote;
 
+/// The comment with which a dump begins. Its last comment begins with the same words.
+pub(super) const HEADING: &str = "-- PostgreSQL database dump";
+
 /// The statement with which a dump makes every name need its schema.
 const EMPTY_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', '', false);";
 
@@ -14,11 +17,16 @@ pub(super) struct Dump {
     database: Option<String>,
     /// Whether the dump has not created anything yet. That is where `--clean` drops the objects.
     is_cleaning: bool,
-    /// A clause of the scope for each removed statement that can affect a session.
+    /// A clause of the scope for each statement about the database that a report would not show otherwise.
     pub(super) omissions: Vec<String>,
 }
 
 impl Dump {
+    /// Reads the comments before the next statement, which may have the heading of a dump.
+    pub(super) fn read_comments(&mut self, comments: &str) {
+        self.is_cleaning |= comments.lines().any(|line| line == HEADING);
+    }
+
     /// Returns the SQL that replaces the next statement, which may be empty, or `None` if it is unchanged.
     pub(super) fn adapt(
         &mut self,
@@ -82,6 +90,14 @@ impl Dump {
             let clause = format!("without the settings of the role {}", words[2].text);
             self.omissions.push(clause);
         } else if starts_with(action, &["set"]) {
+            // The report would otherwise name the server's default level, which this setting replaces.
+            if let [_, setting, _, level, ..] = action
+                && setting.text == "default_transaction_isolation"
+            {
+                let level = unquote(&level.text, '\'');
+                let clause = format!("the database's default isolation level is {level}");
+                self.omissions.push(clause);
+            }
             return Some(set_for_database(statement, name, action));
         } else if after(action, &["connection", "limit"]).is_some() {
             let clause = "without the database's limit on connections";

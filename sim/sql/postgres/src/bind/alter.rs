@@ -206,8 +206,11 @@ impl Binder<'_> {
             self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive))
         };
         let table = match target {
-            Err(missing) if *if_exists && &*missing.code == "42P01" => {
-                let name = missing.message.split('"').nth(1).unwrap_or_default();
+            Err(missing) if *if_exists && matches!(&*missing.code, "42P01" | "3F000") => {
+                let name = match &*missing.code {
+                    "3F000" => &*bare,
+                    _ => missing.message.split('"').nth(1).unwrap_or_default(),
+                };
                 let ddl = Ddl::DropTables {
                     tables: Vec::new(),
                     missing: vec![format!("relation \"{name}\"").into()],

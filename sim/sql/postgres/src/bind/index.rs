@@ -334,7 +334,20 @@ fn index_method(
     has_pgvector: bool,
     at: usize,
 ) -> Result<IndexMethod, DbError> {
-    let mut method = match using {
+    // The parser knows the built-in methods only without quotes.
+    let quoted = match using {
+        Some(ast::IndexType::Custom(name)) => match ident(name).as_str() {
+            "btree" => Some(ast::IndexType::BTree),
+            "hash" => Some(ast::IndexType::Hash),
+            "gin" => Some(ast::IndexType::GIN),
+            "gist" => Some(ast::IndexType::GiST),
+            "spgist" => Some(ast::IndexType::SPGiST),
+            "brin" => Some(ast::IndexType::BRIN),
+            _ => None,
+        },
+        _ => None,
+    };
+    let mut method = match quoted.as_ref().or(using) {
         None | Some(ast::IndexType::BTree) => IndexMethod::BTree,
         Some(ast::IndexType::Hash) => IndexMethod::Hash { buckets: 0 },
         Some(ast::IndexType::GIN) => IndexMethod::Gin { fast_update: true },
