@@ -66,6 +66,8 @@ pub(super) fn read(
             reader.problem(table.key_span(key), message);
         }
     }
+    let mut keys = ["setup_step", "setup_file"].into_iter();
+    let span = table.key_span(keys.find(|key| table.has(key)).unwrap_or("setup"));
     let script = script(table, database, reader);
     let program = setup_command(table, reader);
     let tables = table.tables(reader, "setup_step", "a step of the setup");
@@ -76,9 +78,7 @@ pub(super) fn read(
     };
     for script in steps.iter().filter_map(SetupStep::script).chain(&script) {
         if let Err(message) = script.check_size(database) {
-            let mut keys = ["setup_step", "setup_file"].into_iter();
-            let key = keys.find(|key| table.has(key)).unwrap_or("setup");
-            reader.problem(table.key_span(key), message);
+            reader.problem(span.clone(), message);
         }
     }
     (steps, script)
