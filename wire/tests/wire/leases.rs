@@ -45,7 +45,10 @@ fn worker<const HOURS: u32>() -> Box<dyn Driven> {
 /// Returns a program that logs in for two hours, and fails if its session is not valid afterward.
 fn user<const OWNER: u32>() -> Box<dyn Driven> {
     let login = format!("INSERT INTO login VALUES ({OWNER}, now() + interval '2 hours')");
-    let check = format!("SELECT 'valid' FROM login WHERE until > now() AND owner = {OWNER}");
+    let check = format!(
+        "INSERT INTO log SELECT 1 WHERE {OWNER} = 1; \
+         SELECT 'valid' FROM login WHERE until > now() AND owner = {OWNER}"
+    );
     EventLoop::start(move |program, event| match event {
         Event::Start => program.connect(),
         Event::Connected => program.send("login", &login),

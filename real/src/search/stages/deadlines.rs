@@ -77,8 +77,11 @@ pub(crate) fn find_expiry(
                 continue;
             }
             let short = after(runner, max_delay_ms)?;
+            let switches = |again: &RunRecord| {
+                has_switched_value([usual, &long, &short, again].map(|it| &*it.final_values))
+            };
             if !are_alike(usual, &short)
-                || has_switched_value(&usual.final_values, &short.final_values, &long.final_values)
+                || (switches(usual) && switches(&run(runner, options, &usual.path.order())?))
             {
                 if !options.case.has_default_max_delay {
                     return Ok(Expiry::WithinMaxDelay);
@@ -183,23 +186,30 @@ fn are_alike(a: &RunRecord, b: &RunRecord) -> bool {
 }
 
 /// Returns whether the `short` delay has changed a final value in the way in which the `long` one has.
-/// Such a value shows that a deadline has passed. In contrast, a timestamp differs in all three runs.
-fn has_switched_value(usual: &[Value], short: &[Value], long: &[Value]) -> bool {
-    let mut values = usual.iter().zip(short).zip(long);
-    usual.len() != short.len()
-        || values.any(|((usual, short), long)| usual != short && short == long)
+/// Such a value shows that a deadline has passed, whereas a timestamp differs after the two delays.
+///
+/// The runs without a delay, `usual` and `again`, precede and follow the others, and must agree. A
+/// timestamp from before the delay can otherwise differ merely because a real second has passed.
+fn has_switched_value([usual, long, short, again]: [&[Value]; 4]) -> bool {
+    let has_switched = |(at, value): (usize, &Value)| {
+        again.get(at) == Some(value) && short[at] != *value && long.get(at) == short.get(at)
+    };
+    usual.len() != short.len() || usual.iter().enumerate().any(has_switched)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn switches(values: [i64; 4]) -> bool {
+        let rows = values.map(|value| [Value::Int(value)]);
+        has_switched_value(rows.each_ref().map(|row| row.as_slice()))
+    }
+
     #[test]
     fn a_timestamp_shows_no_deadline_but_a_flag_does() {
-        let row = |time, is_late| [Value::Int(time), Value::Bool(is_late)];
-        let usual = row(0, false);
-        assert!(!has_switched_value(&usual, &row(1, false), &row(25, false)));
-        assert!(has_switched_value(&usual, &row(1, true), &row(25, true)));
-        assert!(has_switched_value(&usual, &[], &[]));
+        assert!(!switches([100, 90_100, 3_700, 100]));
+        assert!(!switches([100, 101, 101, 101]));
+        assert!(switches([0, 1, 1, 0]));
     }
 }
