@@ -65,3 +65,17 @@ def test_a_pragma_sees_a_write_to_a_table_that_its_connection_has_not_used(rowlo
 
     rowlock.on("sqlite").setup(SCHEMA).process(watcher).process(writer)
     rowlock.never_reports("unchanged", "changed").assert_violated("unchanged")
+
+
+def test_transactions_in_exclusive_mode_without_a_journal_do_not_pass(rowlock):
+    def worker(_url):
+        db = sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)
+        for setting in ("locking_mode = EXCLUSIVE", "journal_mode = OFF", "synchronous = OFF"):
+            db.execute(f"PRAGMA {setting}")
+        db.execute("UPDATE job SET runs = 2")
+        db.execute("UPDATE job SET runs = 1")
+        db.close()
+
+    result = rowlock.on("sqlite").setup(SCHEMA).process(worker).never(*RUNS_ONCE).check()
+    assert result.verdict == "incomplete"
+    assert "locking_mode" in result.report

@@ -20,7 +20,7 @@
 //! Locks carry no SQL. The stack loggers of Python and Node.js supply the statements for reports.
 //! They also tell the judge which tables a program has tried to write, and whether a write has
 //! matched a row. The search needs them only to recognize a statement that examines the whole file,
-//! such as `PRAGMA data_version`.
+//! such as `PRAGMA data_version`, and the exclusive locking mode.
 
 mod changes;
 mod copy;
@@ -48,7 +48,7 @@ use rowlock_program::{Files, Instance, Program, SqliteStatement};
 pub(crate) use self::changes::TableChange;
 pub(crate) use self::copy::{DatabaseCopy, remove_database, unless_missing};
 pub(crate) use self::events::may_commit;
-use self::schema::{Schema, examines_file};
+use self::schema::{Schema, examines_file, sets_exclusive_mode};
 use super::dbms::sqlite::{Sqlite, unusable};
 use super::driver::Input;
 use super::execution::Execution;
@@ -126,6 +126,8 @@ pub(crate) struct FileRun<'a> {
     waiting: Vec<(usize, u64)>,
     /// The statements that were in progress after the latest step of each process, by the index of the process.
     running: BTreeMap<usize, Vec<SqliteStatement>>,
+    /// The processes that have logged a statement, each with whether it has set `locking_mode = EXCLUSIVE`.
+    loggers: BTreeMap<usize, bool>,
     /// The application's call stack for each event of the run, by the index of the event. Events
     /// without a known stack have no entry.
     pub(super) stacks: BTreeMap<usize, CallStack>,
@@ -152,6 +154,7 @@ impl<'a> FileRun<'a> {
             connections: Vec::new(),
             waiting: Vec::new(),
             running: BTreeMap::new(),
+            loggers: BTreeMap::new(),
             stacks: BTreeMap::new(),
         })
     }
@@ -395,11 +398,6 @@ impl Execution<'_> {
         if let Some(level) = accesses.needed_level {
             return Err(Halt::Retry(Retry::RefusedLock(level)));
         }
-        let needs_each_commit = self.policy.needs_each_commit;
-        if let Some(reason) = uncontrolled_use(&scheduled.scheduler().file_use, needs_each_commit) {
-            let leftover = Leftover::new(LeftoverKind::Uncontrolled, &reason);
-            self.histories.leave_out(leftover);
-        }
         for process in 0..self.members.len() {
             let instance = self.members[process].instance_mut();
             let mut step = FileStep {
@@ -413,13 +411,7 @@ impl Execution<'_> {
                 step.accesses = std::mem::take(&mut accesses);
             }
             self.compare_copies(&mut step)?;
-            let is_unknown_read =
-                step.tables.is_some() && step.statements.is_empty() && !step.accesses.has_written;
-            if is_unknown_read && self.policy.is_search() {
-                let clause = "reads reordered only with writes to their tables";
-                self.histories
-                    .leave_out(Leftover::new(LeftoverKind::Assumed, clause));
-            }
+            self.note_hidden_accesses(&step);
             self.activity.has_sent_write |= step.accesses.has_write_locked;
             self.activity.has_read_clock |= step.accesses.has_read_clock;
             self.activity.may_have_written |= !step.changes.is_empty();
@@ -435,7 +427,31 @@ impl Execution<'_> {
             }
             self.notify(|listener, run| listener.on_file_step(run, &step));
         }
+        let needs_each_commit = self.policy.needs_each_commit;
+        if let Some(reason) = uncontrolled_use(&scheduled.scheduler().file_use, needs_each_commit) {
+            let leftover = Leftover::new(LeftoverKind::Uncontrolled, &reason);
+            self.histories.leave_out(leftover);
+        }
         Ok(())
+    }
+
+    /// Records what the locks of a step may not show: the ends of its transactions in the exclusive locking
+    /// mode, and, if its statements are unknown, a read that examines the whole file.
+    fn note_hidden_accesses(&mut self, step: &FileStep) {
+        let Some(file) = self.file.as_mut().filter(|_| self.policy.is_search()) else {
+            return;
+        };
+        for statement in &step.statements {
+            *file.loggers.entry(step.process).or_default() |= sets_exclusive_mode(&statement.sql);
+        }
+        let is_exclusive = file.loggers.get(&step.process).copied();
+        if step.accesses.has_written {
+            file.scheduled.scheduler().file_use.has_kept_write_lock |= is_exclusive == Some(true);
+        } else if is_exclusive.is_none() && step.tables.is_some() {
+            let clause = "reads reordered only with writes to their tables";
+            self.histories
+                .leave_out(Leftover::new(LeftoverKind::Assumed, clause));
+        }
     }
 
     /// Fills in `step.tables` with the tables that a process may have used in the step, and

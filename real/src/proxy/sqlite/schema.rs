@@ -31,6 +31,18 @@ pub(super) fn examines_file(sql: &str) -> bool {
     })
 }
 
+/// Returns whether `sql` sets `locking_mode = EXCLUSIVE`.
+pub(super) fn sets_exclusive_mode(sql: &str) -> bool {
+    Statement::batch(sql, Dialect::Sqlite).any(|statement| {
+        let tokens = statement.tokens();
+        let name = |at: usize| tokens[at].name().map(str::to_owned);
+        let words = (0..tokens.len()).filter_map(|at| name(at).or_else(|| statement.string(at)));
+        let words = Vec::from_iter(words.map(|word| fold(&word)));
+        statement.is(0, &["pragma"])
+            && words.ends_with(&["locking_mode".to_owned(), "exclusive".to_owned()])
+    })
+}
+
 /// The parts of a SQLite database that a connection can read without accessing any table: the
 /// schema table and the file header.
 #[derive(Debug, PartialEq)]
@@ -69,6 +81,18 @@ impl Schema {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_exclusive_mode_is_recognized_in_any_spelling() {
+        for (sql, expected) in [
+            ("PRAGMA locking_mode = EXCLUSIVE", true),
+            ("pragma main.locking_mode('Exclusive');", true),
+            ("PRAGMA locking_mode = NORMAL", false),
+            ("SELECT locking_mode, exclusive", false),
+        ] {
+            assert_eq!(sets_exclusive_mode(sql), expected, "{sql}");
+        }
+    }
 
     #[test]
     fn only_some_pragmas_examine_the_whole_file() {

@@ -167,7 +167,12 @@ impl State {
                 return Ok(None);
             }
             // Rowlock does not simulate a crash of the machine, so skip the slow flush to disk.
-            libc::SYS_fsync | libc::SYS_fdatasync => return Ok(Some(Answer::Return(0))),
+            libc::SYS_fsync | libc::SYS_fdatasync => {
+                if *part == Some(Part::Database) {
+                    file.scheduler().flush(caller.program);
+                }
+                return Ok(Some(Answer::Return(0)));
+            }
             libc::SYS_close => {
                 file.scheduler().close(caller.process, descriptor);
                 return Ok(None);

@@ -95,6 +95,8 @@ pub(super) struct Connection {
     /// Whether the connection has written under the exclusive lock of the database file, and has not changed that
     /// lock back to a shared one. In the normal locking mode, every commit and rollback ends with that change.
     pub(super) is_committing: bool,
+    /// Whether the connection has flushed the database file while it `is_committing`, which ends its transaction.
+    pub(super) has_flushed: bool,
     /// Whether the connection is to be stopped as soon as it no longer [blocks commits](Self::blocks_commits).
     pub(super) stops_after_end: bool,
     pub(super) attempts: Option<Attempts>,
@@ -214,6 +216,7 @@ impl Connection {
             self.snapshot = header;
         }
         self.is_committing &= !request.is(Mode::Shared, SHARED);
+        self.has_flushed &= self.is_committing;
         if role == Role::Write {
             self.expected_marks = 0;
             self.has_written = false;

@@ -325,6 +325,13 @@ impl LockScheduler {
             connections.any(|connection| connection.program == program && connection.is_committing);
     }
 
+    /// Notes that a program flushes the database file to the disk.
+    pub(crate) fn flush(&mut self, program: usize) {
+        for connection in &mut self.connections {
+            connection.has_flushed |= connection.program == program && connection.is_committing;
+        }
+    }
+
     /// Returns whether a thread is stopped within a call of SQLite on the connection `at`.
     fn is_stopped(&self, at: usize) -> bool {
         let program = self.programs.get(&self.connections[at].program);
@@ -717,6 +724,7 @@ impl LockScheduler {
                 connection.is_committing |= is_exclusive;
                 // In the normal locking mode, a write to the log needs only the lock in the `-shm` file.
                 self.file_use.has_kept_write_lock |= is_exclusive && part == Part::Log;
+                self.file_use.has_kept_write_lock |= connection.has_flushed;
             }
             self.file_use.has_unknown_locking |= writer.is_none();
             self.accesses.has_written = true;

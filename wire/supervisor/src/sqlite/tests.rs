@@ -290,6 +290,11 @@ fn a_lock_that_outlasts_a_commit_is_noted() {
     assert!(is_noted(|_| {}));
     assert!(is_noted(|it| it.end(0)));
     assert!(is_noted(|it| {
+        it.scheduler.flush(0);
+        it.call(0, Operation::Write(Part::Database));
+        it.grant(0, &[(Mode::Shared, SHARED)]);
+    }));
+    assert!(is_noted(|it| {
         it.scheduler.begin_journal(0);
         it.grant(0, &[(Mode::Shared, SHARED)]);
     }));
