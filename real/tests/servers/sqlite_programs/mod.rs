@@ -445,11 +445,11 @@ fn transactions_that_are_not_scheduled_never_pass(journal: &str) {
 }
 
 fn a_state_between_transactions_in_exclusive_mode_is_not_passed_over(journal: &str) {
-    let script = "PRAGMA locking_mode = EXCLUSIVE | UPDATE t SET n = 2 | UPDATE t SET n = 0";
+    let script = "PRAGMA locking_mode = EXCLUSIVE | UPDATE t SET n = 2 | UPDATE t SET n = 1";
     let keys = format!("{NEVER_TWICE}\nallow_no_contention = true");
     let incomplete = &["Incomplete", "locking_mode = EXCLUSIVE"];
     expect(journal, &keys, &[script], incomplete);
-    let released = format!("{script} | PRAGMA locking_mode = NORMAL | UPDATE t SET n = 1");
+    let released = format!("{script} | PRAGMA locking_mode = NORMAL | UPDATE t SET n = -1");
     expect(journal, &keys, &[&released], incomplete);
     expect(journal, &keys.replace("never", "at_end"), &[script], HOLDS);
 }
