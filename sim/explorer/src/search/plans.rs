@@ -93,10 +93,12 @@ impl ActiveExploration {
         } else {
             exploration.plans.mode = mode;
         }
-        // Prefer a counterexample that can be confirmed on a real server.
+        // Prefer a counterexample that can be confirmed on a real server. The other victims come first,
+        // because the later searches try them too, and would name an alternative that is not needed.
         alternatives.sort_by_key(|plan| {
             (
                 plan.statement_plan().is_some(),
+                !plan.offers_victims(),
                 !plan.is_delayed_purge(),
                 !plan.is_forcible(),
             )
