@@ -167,6 +167,11 @@ const MYSQL: &[Case] = &[
         &["!UPDATE team t STRAIGHT_JOIN (SELECT id FROM job LIMIT 2 FOR UPDATE) j ON j.id = t.id SET n = 2"],
     ),
     ("", "", &["UPDATE team t STRAIGHT_JOIN (SELECT id FROM job LIMIT 2 FOR UPDATE) j ON j.id = t.id SET n = 2"]),
+    (
+        "Semijoins at READ COMMITTED (MySQL, MariaDB 11.8)",
+        READ_COMMITTED,
+        &["!UPDATE team SET n = 2 WHERE EXISTS (SELECT 1 FROM job WHERE job.team = team.id)"],
+    ),
     ("", "", &["DELETE FROM job WHERE id = 1 AND EXISTS (SELECT 1 FROM team WHERE n = prio)"]),
     ("", "", &["UPDATE job SET token = prio, prio = 7 WHERE team IN (SELECT n FROM team WHERE id = 1)"]),
     ("", "", &["UPDATE job SET token = 9 WHERE id = 1", "UPDATE job SET token = 9 WHERE id = 2"]),
@@ -194,7 +199,7 @@ const MYSQL_8_4: &[Case] = &[
 #[rustfmt::skip]
 const MARIADB: &[Case] = &[
     (
-        "Semijoins at READ COMMITTED (MariaDB 11.8)",
+        "Semijoins at READ COMMITTED (MySQL, MariaDB 11.8)",
         READ_COMMITTED,
         &["!UPDATE job SET prio = 1 WHERE team IN (SELECT n FROM team)"],
     ),

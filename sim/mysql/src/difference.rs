@@ -74,9 +74,9 @@ pub(crate) static PREFIX_INDEX: KnownDifference = KnownDifference {
 };
 
 pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {
-    name: "Semijoins at READ COMMITTED (MariaDB 11.8)",
-    description: "On the server, `UPDATE .. WHERE c IN (SELECT ..)` can keep locks on rows that do \
-        not match. The simulator releases them.",
+    name: "Semijoins at READ COMMITTED (MySQL, MariaDB 11.8)",
+    description: "On the server, an `UPDATE` with `IN (SELECT ..)` or `EXISTS` can wait for rows \
+        that do not match, and keep their locks. The simulator skips or releases them.",
     condition: "it is such an update below REPEATABLE READ, and not one by a unique key",
     note: "may keep locks on rows that do not match on a real server, so a deadlock can be missed",
     can_cause_false_alarm: false,

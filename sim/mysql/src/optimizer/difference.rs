@@ -94,13 +94,14 @@ impl Handler<'_> {
             }
         }
         // A write becomes a join only without `ORDER BY` and `LIMIT`.
-        if plan.purposes[0] == Purpose::Read || !plan.order.is_empty() || plan.limit.is_some() {
+        if plan.purposes[0] != Purpose::Update
+            || !plan.order.is_empty()
+            || plan.limit.is_some()
+            || simple_subquery(plan.source).is_none()
+        {
             return Ok(());
         }
-        if plan.purposes[0] != Purpose::Update || simple_subquery(plan.source).is_none() {
-            return Ok(());
-        }
-        if server == Server::MariaDb118
+        if server != Server::MariaDb1011
             && level <= Isolation::ReadCommitted
             && !entry.has_constant_unique_key()
         {
