@@ -498,7 +498,7 @@ process = [
 ";
     for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
         let found = steps(&violation(explore(flavor, text)));
-        let is_paused = |step: &String| step.contains("its entry in seat.place");
+        let is_paused = |step: &String| step.ends_with("pauses");
         assert!(found.iter().any(is_paused), "{found:?}");
     }
 }
