@@ -21,7 +21,7 @@ impl Connection {
         let tokens = Vec::from_iter(Lexer::new(statement));
         let name = tokens.iter().rev().find_map(Token::text);
         let name = name.unwrap_or_default();
-        let outer = self.savepoints.iter().rposition(|own| own == name);
+        let outer = self.savepoints.iter().rposition(|known| known == name);
         match (tag, outer) {
             ("SAVEPOINT", _) => self.savepoints.push(name.to_owned()),
             // `ROLLBACK TO SAVEPOINT` has the same tag, but does not end the transaction.

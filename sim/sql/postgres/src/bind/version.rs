@@ -158,8 +158,8 @@ impl Binder<'_> {
         }
         // The server appends a number to a generated name that is taken.
         let stem = name.trim_end_matches(|c: char| c.is_ascii_digit());
-        let mut own = (0..table.columns.len()).filter_map(|column| table.not_null_name(column));
-        let is_named = own.any(|own| *own == *name || *own == *stem);
+        let mut names = (0..table.columns.len()).filter_map(|column| table.not_null_name(column));
+        let is_named = names.any(|known| *known == *name || *known == *stem);
         reject_if(is_named, "naming the NOT NULL constraint of a column", at)?;
         let mut parents = table
             .parents
