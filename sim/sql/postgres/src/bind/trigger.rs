@@ -427,13 +427,8 @@ impl Binder<'_> {
             mode: TableLockMode::AccessExclusive,
             locks_indexes: false,
         });
-        if self.trigger_owner(&table, from).is_some() {
-            let message = format!(
-                "cannot rename trigger \"{from}\" on table \"{}\"",
-                table.name
-            );
-            return Err(DbError::postgres("0A000", message));
-        }
+        let is_cloned = self.trigger_owner(&table, from).is_some();
+        reject_if(is_cloned, "renaming a partition's copy of a trigger", at)?;
         let has_trigger = |table: &Table, name: &Arc<str>| {
             let mut objects = table.unmodeled.iter();
             table.triggers.iter().any(|trigger| trigger.name == *name)
