@@ -89,6 +89,15 @@ fn a_statement_that_depends_on_a_size_is_unsupported() {
 }
 
 #[test]
+fn a_table_that_is_renamed_during_the_wait_for_its_size_gives_no_sql_error() {
+    let processes = [
+        "SELECT pg_table_size('job')",
+        "BEGIN|ALTER TABLE job RENAME TO task|COMMIT",
+    ];
+    assert_unsupported(&processes, "waits for its size");
+}
+
+#[test]
 fn valid_statements_of_newer_versions_get_no_sql_error() {
     for sql in [
         "SELECT '1_000'::int",

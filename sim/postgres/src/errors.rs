@@ -603,3 +603,10 @@ pub(crate) fn quotes_row(error: &DbError) -> bool {
     let detail = error.detail.as_deref();
     detail.is_some_and(|detail| detail.starts_with("Failing row"))
 }
+
+/// Returns the error for a statement that no longer finds a table after it has waited for its size. The
+/// server has resolved the name before the wait, and returns NULL if the table is gone.
+pub(crate) fn measured_table_changed() -> DbError {
+    let feature = "dropping or renaming a table while a statement waits for its size";
+    DbError::unsupported(feature, None)
+}

@@ -566,6 +566,8 @@ impl Postgres {
             Err(PlanError { error, locks }) => {
                 if begins {
                     self.lock_analyzed(session, &locks, attempt)?;
+                } else if attempt.journal.has_read_size {
+                    return Err(errors::measured_table_changed().into());
                 }
                 return Err(Interrupt::Error(error));
             }

@@ -80,6 +80,9 @@ impl Exec<'_> {
         };
         Ok(match (function, oid) {
             (HostFunction::ToRegclass, Err(error)) if &*error.code == "42P01" => Value::Null,
+            (_, Err(_)) if self.run.has_read_size && self.run.is_replaying() => {
+                return Err(crate::errors::measured_table_changed().into());
+            }
             (HostFunction::RelationOid, oid) => oid?.into_value(),
             (_, oid) => regclass_output(&self.schema, oid?).into_value(),
         })
