@@ -182,7 +182,7 @@ def _own_files(start: str) -> frozenset[str]:
     Such a distribution has the name that the project around `start` declares, or was installed from
     a local directory. The stack logger has a copy of this rule too; see `_source_directories`.
     """
-    names = set()
+    names: set[str] = set()
     for root in _source_directories(start)[:1]:
         for file in (*_BUILD_FILES, "setup.cfg"):
             if _exists(f"{root}/{file}"):
