@@ -225,12 +225,13 @@ def test_a_lost_job_does_not_pass_on_a_server_whose_clock_cannot_be_set(tmp_path
     temporary = Path(tempfile.mkdtemp(prefix="a b"))
     temporary.chmod(0o1777)
     try:
-        options = "--on postgres --budget 6000"
+        options = "--on postgres --count 1 --budget 1500"
         variables = {"TMPDIR": str(temporary)}
         status, report = check_queue(tmp_path, CLAIM_BY_DELETING, options, variables=variables)
     finally:
         shutil.rmtree(temporary)
     assert status == 3, report
+    assert "a job was left unfinished after a crash" in report
     assert "delay not checked" in report
     assert "pass `--faults " in report
 
