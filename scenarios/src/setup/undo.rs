@@ -242,8 +242,12 @@ impl Version {
             self.created.retain(|it| it.object.name != named.name);
             return Vec::new();
         }
-        let mut dropped = Vec::new();
-        for action in statement.list(statement.name_end(name_at)) {
+        let mut dropped: Vec<Created> = Vec::new();
+        let mut drops_older_column = false;
+        // The servers apply the `DROP` clauses of a statement before its other clauses.
+        let mut actions = statement.list(statement.name_end(name_at));
+        actions.sort_by_key(|action| !statement.is(action.start, &["drop"]));
+        for action in actions {
             let has = |keyword: &str| action.clone().any(|at| statement.is(at, &[keyword]));
             let mentioned = action.clone().filter_map(|at| name(statement, at));
             let mentioned = BTreeSet::from_iter(mentioned);
@@ -257,7 +261,10 @@ impl Version {
                 Some("add") => self.add_by_action(statement, action.clone(), &named),
                 Some("drop") => {
                     let object = dropped_by_action(statement, action.start, &named);
-                    dropped.extend(object.and_then(|object| self.remove(&object)));
+                    let is_column = object.as_ref().is_some_and(|it| it.kind == Kind::Column);
+                    let found = object.and_then(|object| self.remove(&object));
+                    drops_older_column |= is_column && found.is_none();
+                    dropped.extend(found);
                 }
                 Some("rename") if statement.is(action.start + 1, &["to", "as"]) => {
                     self.created.retain(|it| !it.object.is_on(&named.name));
@@ -274,6 +281,10 @@ impl Version {
                 Some("alter") if has("using") => self.use_where(|it| mentioned.contains(&it.name)),
                 _ => {}
             }
+        }
+        // An undo script does not drop a column of an earlier version, so this statement is not part of one.
+        for created in &mut dropped {
+            created.is_used |= drops_older_column;
         }
         dropped
     }
@@ -484,11 +495,13 @@ mod tests {
             CREATE UNIQUE INDEX k ON t (a); ALTER TABLE t DROP CONSTRAINT p; ALTER TABLE t ADD CONSTRAINT p PRIMARY KEY USING INDEX k =>
             CREATE TRIGGER g AFTER UPDATE ON t EXECUTE FUNCTION f(); UPDATE t SET a = a; DROP TRIGGER g ON t =>
             CREATE TRIGGER g AFTER UPDATE ON t EXECUTE FUNCTION f(); DROP TRIGGER g ON u =>
+            ALTER TABLE t ADD UNIQUE (a); ALTER TABLE t DROP id, ADD PRIMARY KEY (a), DROP CONSTRAINT t_a_key =>
             DROP INDEX IF EXISTS i; CREATE INDEX i ON t (a) =>",
         );
         assert_cases(
             Dialect::MySql,
             "CREATE INDEX h ON t (a); DROP INDEX k ON t; CREATE INDEX k ON t (a, b); DROP INDEX h ON t =>
+            ALTER TABLE t ADD PRIMARY KEY (a, b), DROP PRIMARY KEY =>
             CREATE TABLE n LIKE t; RENAME TABLE t TO o, n TO t, o TO n; DROP TABLE n =>",
         );
     }
