@@ -416,10 +416,8 @@ pub(crate) fn parse_max_memory(memory: Option<&str>) -> Result<Limits, Failure> 
 
 /// Parses the value of an `option` such as `--max-time` into milliseconds.
 pub(crate) fn parse_time_ms(option: &str, time: &str) -> Result<u64, Failure> {
-    match rowlock_pipeline::run::parse_duration(time) {
-        Ok(duration) => Ok(duration.as_millis() as u64),
-        Err(error) => Err(Failure::Usage(format!("{option}: {error}"))),
-    }
+    rowlock_pipeline::run::parse_milliseconds(time)
+        .map_err(|error| Failure::Usage(format!("{option}: {error}")))
 }
 
 /// Parses a size such as `8G`, `512M`, `64K` or a plain number of bytes. Units are powers of 1024.
@@ -450,6 +448,7 @@ mod tests {
         assert_eq!(parse_time_ms("--max-time", "5min").ok(), Some(300_000));
         assert_eq!(parse_time_ms("--max-time", "5m").ok(), Some(300_000));
         assert_eq!(parse_time_ms("--max-time", "5").ok(), None);
+        assert!(parse_time_ms("--max-time", "9999h").is_ok());
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::scenario::json_schema;
 pub use rowlock_scenarios::scenario::{
     HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, parse_duration,
+    parse_milliseconds,
 };
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::setup::Setup;

@@ -48,7 +48,7 @@ pub use external::{CommandLine, External, Launch};
 pub use json_schema::json_schema;
 pub use live::{Enqueue, Live};
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
-pub use reader::parse_duration;
+pub use reader::{parse_duration, parse_milliseconds};
 pub use service::{ServiceAddress, Services};
 pub use setup::SetupStep;
 

@@ -418,12 +418,26 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Parses a duration given as a whole number and a unit, such as `15s`, `200ms`, `5min` or `1h`. The
-/// unit `m` means minutes too. Every option and every key that takes a duration uses this function.
+/// Like [`parse_milliseconds`], for a duration of at most one year.
 ///
 /// # Errors
 /// Returns a human-readable message if the text is malformed or the duration exceeds one year.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    // A longer duration is probably a typo, and the limit keeps microseconds well within 64 bits.
+    let max_ms: u64 = 366 * 24 * 3_600_000;
+    let ms = parse_milliseconds(text)?;
+    if ms > max_ms {
+        return Err(out_of_range(text));
+    }
+    Ok(Duration::from_millis(ms))
+}
+
+/// Parses a duration given as a whole number and a unit, such as `15s`, `200ms`, `5min` or `1h`. The
+/// unit `m` means minutes too. Every option and every key that takes a duration uses this function.
+///
+/// # Errors
+/// Returns a human-readable message if the text is malformed or the result does not fit.
+pub fn parse_milliseconds(text: &str) -> Result<u64, String> {
     let digits = text
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());
@@ -439,17 +453,15 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             ));
         }
     };
-    // A longer duration is probably a typo, and the limit keeps microseconds well within 64 bits.
-    let max_ms: u64 = 366 * 24 * 3_600_000;
     text[..digits]
         .parse::<u64>()
         .ok()
         .and_then(|n| n.checked_mul(unit_ms))
-        .filter(|ms| *ms <= max_ms)
-        .map(Duration::from_millis)
-        .ok_or_else(|| {
-            format!("invalid duration `{text}`; expected a whole number and a unit, up to one year")
-        })
+        .ok_or_else(|| out_of_range(text))
+}
+
+fn out_of_range(text: &str) -> String {
+    format!("invalid duration `{text}`; expected a whole number and a unit, up to one year")
 }
 
 /// Returns the known name that is most similar to `name`, if any is close enough.
