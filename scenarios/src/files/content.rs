@@ -122,9 +122,13 @@ impl FileKind {
             None if !text.contains('\n') && text.trim_end().contains('\r') => {
                 return Err(
                     "line 1 ends with only a carriage return; save the file with the \
-                            line breaks of Unix or Windows"
+                     line breaks of Unix or Windows"
                         .to_owned(),
                 );
+            }
+            // A tool that adds a second mark is harmless, but the decoder removes only the first.
+            None if text.starts_with('\u{feff}') => {
+                return Ok(text.trim_start_matches('\u{feff}').to_owned());
             }
             None => return Ok(text),
         };
@@ -161,6 +165,7 @@ mod tests {
         for bytes in [
             TEXT.as_bytes().to_vec(),
             marked.as_bytes().to_vec(),
+            format!("\u{feff}{marked}").into_bytes(),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
         ] {
