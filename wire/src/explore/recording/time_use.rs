@@ -91,6 +91,8 @@ pub(in crate::explore) struct TimeFindings {
     /// of its actions in every step.
     varied: HashSet<Vec<Vec<u64>>>,
     bisection_runs: usize,
+    /// Whether the [shorter pauses](Recording::try_shorter_pauses) have been tried in some history.
+    has_tried_shorter_pauses: bool,
     /// The differences that the bisections of the current examination have found, each under the node
     /// at which its run has ended. A history that branches off after that node would repeat the same run.
     departures: HashMap<(Sample, NodeId), Departure>,
@@ -434,12 +436,18 @@ impl Recording {
     ///
     /// No pause is made while the program has a timer, which would be overdue afterward. A worker that
     /// keeps polling is left to the episodes, whose pauses have random lengths.
+    ///
+    /// Only the first history that admits a pause is tested. Each length takes a run, so testing all
+    /// histories would use up the budget of a program that merely logs the time.
     fn try_shorter_pauses(&mut self, server: &mut dyn Engine, path: &[NodeId], max_delay: i64) {
         let is_late = |id: &NodeId| self.occasion(*id).is_some() && !self.has_timer_at(*id);
         // The first step has no earlier reading with which it could compare the clock.
         let pauses = |at: usize| path[1..=at].iter().filter(|id| is_late(id)).count() as i64;
         let counts = Vec::from_iter((0..path.len()).map(pauses));
         if self.time.measures_time || self.limits.wakeups.is_some() || counts.last() <= Some(&0) {
+            return;
+        }
+        if std::mem::replace(&mut self.time.has_tried_shorter_pauses, true) {
             return;
         }
         let trial = Trial {
