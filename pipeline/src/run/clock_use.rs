@@ -74,7 +74,7 @@ fn reaches_comparison(sent: &[&str], setups: &[&str], dialect: Dialect) -> bool 
             .iter()
             .flat_map(|code| code.split(|token| is_symbol(token, ';')))
     };
-    let mut stamped = BTreeSet::new();
+    let mut stamped: BTreeSet<&str> = BTreeSet::new();
     for statement in all() {
         let stores = stores(statement);
         for at in (0..statement.len()).filter(|at| reads_clock(statement, *at)) {
@@ -86,7 +86,26 @@ fn reaches_comparison(sent: &[&str], setups: &[&str], dialect: Dialect) -> bool 
             }
         }
     }
+    for statement in all() {
+        let names = aliases(statement, &stamped);
+        stamped.extend(names);
+    }
     all().any(|statement| measures(statement, &stamped))
+}
+
+/// Returns the names under which a statement returns values of the `columns`, such as `seen` in
+/// `SELECT max(beat_at) AS seen`. A later step can compare such a value.
+fn aliases<'a>(code: &'a [Token], columns: &BTreeSet<&str>) -> Vec<&'a str> {
+    let mut found = Vec::new();
+    let starts = (0..code.len()).filter(|at| is_one_of(&code[*at], &["returning", "select"]));
+    for item in starts.flat_map(|at| list(code, at + 1)) {
+        let item = &code[item];
+        let mut names = item.iter().filter_map(Token::name);
+        if names.any(|name| columns.contains(name)) {
+            found.extend(item.last().and_then(Token::name));
+        }
+    }
+    found
 }
 
 fn is_symbol(token: &Token, symbol: char) -> bool {
@@ -479,6 +498,10 @@ mod tests {
                 "INSERT INTO job (until) VALUES (date_trunc('hour', now()))",
             ),
             ("", "DELETE FROM job WHERE until <= created_at"),
+            (
+                "",
+                "SELECT max(created_at) AS seen FROM job; DELETE FROM job WHERE until < :last.seen",
+            ),
             (
                 "",
                 "DO $$ BEGIN DELETE FROM job WHERE until < now(); END $$",
