@@ -27,9 +27,9 @@ fn a_closure_runs_once_per_history() {
         .never(RUNS_ONCE, RUNS_TWICE)
         .at_end("all jobs run", "SELECT id FROM job WHERE runs = 0")
         .assert_holds();
-    // A worker claims one of the 8 subsets of the jobs, and each history is run at most twice. One
-    // more run shows that the third worker, which has a name of its own, behaves like the first two.
-    assert!((8..=17).contains(&outcome.program_runs), "{outcome}");
+    // A worker claims one of the 8 subsets of the jobs, and each history is run at most once with the
+    // name of each of the three workers.
+    assert!((8..=24).contains(&outcome.program_runs), "{outcome}");
 }
 
 #[test]

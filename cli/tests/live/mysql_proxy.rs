@@ -58,8 +58,9 @@ fn passes_a_fix_that_blocks(client: &Path) -> Result<(), Failed> {
     let locking = CLAIM.replace("LIMIT 1", "LIMIT 1 FOR UPDATE");
     let lines = run(client, &[&RUNS_ONCE, &["--on", "mariadb"]], &locking, 0)?;
     // The second SELECT comes before the first UPDATE, before the first COMMIT, or after it.
+    // Either copy can be the first.
     assert_eq!(lines[0]["verdict"], "holds", "{lines:?}");
-    assert_eq!(lines[0]["orders"], 3);
+    assert_eq!(lines[0]["orders"], 6);
     Ok(())
 }
 

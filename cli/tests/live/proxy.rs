@@ -286,11 +286,11 @@ fn finds_a_race_and_passes_its_fix(client: &Client) -> TestResult {
     assert_eq!(lines[0]["detail"], "its query returned 1 row: (1)");
     assert_eq!(lines[0]["output"]["racy-2"], "claimed 1\n");
     let lines = client.run(&[&RUNS_ONCE, &REAL], &["-f", "locking.sql"], 0)?;
-    // Three statements each have C(6, 3) = 20 orders, and the two programs are interchangeable.
-    // One more run, in which the second goes first, shows that they send the same statements.
+    // Three statements each have C(6, 3) = 20 orders. Those that only exchange the two
+    // copies are run too, since a copy may behave differently when it goes first.
     assert_eq!(
         (&lines[0]["verdict"], &lines[0]["orders"]),
-        (&"holds".into(), &11.into())
+        (&"holds".into(), &20.into())
     );
     Ok(())
 }
@@ -368,7 +368,8 @@ fn logs_in_with_a_password(client: &Client) -> TestResult {
         page.contains("the real server chose which waiting session got a lock")
             && !page.contains("s3cret")
     );
-    assert_eq!(lines[0]["orders"], 3);
+    // Two statements each have C(4, 2) = 6 orders.
+    assert_eq!(lines[0]["orders"], 6);
     assert!(!format!("{lines:?}").contains("s3cret"));
     Ok(())
 }
