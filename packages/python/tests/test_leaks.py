@@ -106,9 +106,10 @@ def test_a_leak_does_not_depend_on_how_the_interpreter_is_started(tmp_path, back
     assert check(tmp_path, backend, LOCK + INSERT, launcher=launcher)["property"] == "no leak"
 
 
-def test_a_program_that_removes_its_handler_for_interrupts_has_not_ended(tmp_path):
+@pytest.mark.parametrize("rest", [INSERT, ""], ids=["before-a-statement", "before-the-close"])
+def test_a_program_that_removes_its_handler_for_interrupts_has_not_ended(tmp_path, rest):
     removal = "import signal; signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
-    program = LOCK + removal + INSERT + "db.close()"
+    program = LOCK + INSERT + removal + rest + "db.close()"
     assert check(tmp_path, "sim:postgres", program)["verdict"] == "holds"
 
 

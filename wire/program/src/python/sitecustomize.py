@@ -38,6 +38,7 @@ def report_open_connections(server_ports, event_file):
 
     `events.rs` defines the format of these lines.
     """
+    import _signal
     from _socket import AF_INET, AF_INET6, socket
 
     for name in os.listdir("/proc/self/fd"):
@@ -55,6 +56,10 @@ def report_open_connections(server_ports, event_file):
             pass
         finally:
             connection.detach()
+    # The supervisor records the open connections whenever SIGINT gets its default action. If the
+    # program itself has set that action, the record is outdated, and Python will not renew it.
+    if _signal.getsignal(_signal.SIGINT) == _signal.SIG_DFL:
+        _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
 
 
 def report_open_connections_at_exit():
