@@ -405,6 +405,18 @@ fn a_race_under_the_lock_of_its_callers_is_for_review_and_hides_no_violation() {
 }
 
 #[test]
+fn accepting_a_race_under_the_lock_of_its_callers_does_not_accept_a_caller_without_it() {
+    let mut locked = race_after_read("call award", FindingKind::Lost, Some(10), 20);
+    locked.occurrences[0].absent_lock = Some(AbsentLock::OfCallers("the row lock".to_owned()));
+    let mut scan = scan_of(vec![locked]);
+    let accepted = entries(&scan);
+    assert!(reported_lines(&scan, &accepted).is_empty());
+    let unlocked = race_after_read("POST /pay", FindingKind::Lost, Some(10), 20);
+    scan.races.push(unlocked);
+    assert_eq!(reported_lines(&scan, &accepted), [20]);
+}
+
+#[test]
 fn a_finding_for_review_does_not_connect_two_violations() {
     use FindingKind::{Answer, Lost};
     let races = [

@@ -72,7 +72,7 @@ pub enum Entry {
     Line(LineEntry),
     /// Identifies a finding by what went wrong, by its routes or processes, and by its blamed
     /// statements. This form is used by `rowlock run` and `rowlock check`, and for a scan's finding
-    /// that has no source line.
+    /// that has no source line, or is in a function whose callers hold a lock.
     Race(RaceEntry),
 }
 

@@ -188,6 +188,9 @@ pub(super) fn further_races(finding: &Finding<'_>) -> Vec<String> {
 /// lines. With `names_line`, or if there are several lines, each suggestion also says where its
 /// comment belongs.
 pub(super) fn if_harmless(finding: &Finding<'_>, names_line: bool) -> Vec<String> {
+    if finding.relies_on_callers() {
+        return Vec::new();
+    }
     let parts = finding.distinct_lines();
     let suggest = |part: &Finding<'_>| {
         let comment = part.occurrence.site.ignore_comment()?;

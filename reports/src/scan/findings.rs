@@ -300,10 +300,17 @@ impl<'a> Finding<'a> {
         format!("{}, in {}", headline(&outcome, &race.routes), race.name())
     }
 
+    /// Returns whether the callers of a function hold a lock that may prevent this finding. Only its
+    /// races should then be accepted, and not its source line. A caller that loses the lock has its
+    /// own race at that line, which must fail the scan.
+    pub(super) fn relies_on_callers(&self) -> bool {
+        matches!(self.occurrence.absent_lock, Some(AbsentLock::OfCallers(_)))
+    }
+
     /// Returns the entries of a baseline file that together accept this finding. The entry for the
     /// violation that the report shows in detail comes first.
     pub(super) fn entries(&self) -> Vec<Entry> {
-        if self.line().is_none() {
+        if self.line().is_none() || self.relies_on_callers() {
             let all = self.occurrences();
             return Vec::from_iter(all.map(|(race, found)| found.race_entry(&race.race)));
         }

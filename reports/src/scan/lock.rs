@@ -69,7 +69,8 @@ impl AbsentLock {
             AbsentLock::OfCallers(_) => {
                 "Every caller of this function in the tests holds a lock, but the scan called the \
                  function directly. Check that two calls for the same rows always take the same \
-                 lock. For example, a lock on an order does not protect its customer."
+                 lock. For example, a lock on an order does not protect its customer. If the lock \
+                 is the right one, run `rowlock accept`."
                     .to_owned()
             }
         }
