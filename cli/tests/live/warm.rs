@@ -66,7 +66,7 @@ fn send(address: &str, path: &str, cookie: &str) -> String {
 #[tokio::main(flavor = "current_thread")]
 async fn run_timer() {
     let client = connect().await;
-    for tick in 1.. {
+    for tick in 1..u32::MAX {
         tokio::time::sleep(TIMER_PERIOD).await;
         let update = format!("UPDATE account SET balance = {tick} WHERE id = 2");
         client.batch_execute(&update).await.unwrap();

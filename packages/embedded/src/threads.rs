@@ -117,7 +117,7 @@ impl Threads {
     fn free_core(&self) -> Option<Core> {
         if let Some(busy) = &self.busy {
             let take = |busy: usize| (busy < self.count).then_some(busy + 1);
-            busy.fetch_update(Relaxed, Relaxed, take).ok()?;
+            busy.try_update(Relaxed, Relaxed, take).ok()?;
         }
         Some(Core(self.busy.clone()))
     }

@@ -126,7 +126,7 @@ fn an_endless_episode_ends_only_its_own_point() {
         let _ = Poller::new(lease("1000 days", 1))
             .main(process.clone())
             .await;
-        for attempt in 0.. {
+        for attempt in 0..u32::MAX {
             process.report(format!("attempt {attempt}"));
             sleep(&process, 1.0).await;
         }
@@ -146,7 +146,7 @@ fn a_costly_episode_leaves_steps_for_the_other_rows() {
     let check = queue().workers(|process| {
         let own = process.clone();
         process.spawn(async move {
-            for tick in 0.. {
+            for tick in 0..u32::MAX {
                 own.report(format!("tick {tick} of {}", own.random()));
                 sleep(&own, 1.0).await;
             }

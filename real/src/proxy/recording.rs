@@ -93,7 +93,7 @@ fn erase_user_types(mut messages: &mut [u8]) {
             let mut body = Reader(&message[5..]);
             let _ = (body.text(), body.text(), body.u16());
             let start = length - body.0.len();
-            for oid in message[start..].chunks_exact_mut(4) {
+            for oid in message[start..].as_chunks_mut::<4>().0 {
                 if Reader(oid).u32() >= FIRST_USER_OID {
                     oid.fill(0);
                 }

@@ -65,8 +65,8 @@ impl State {
             state.b = state.b.wrapping_add(seed as u32);
             state.mix();
         }
-        let mut chunks = bytes.chunks_exact(12);
-        for chunk in &mut chunks {
+        let (chunks, remainder) = bytes.as_chunks::<12>();
+        for chunk in chunks {
             let word =
                 |i: usize| u32::from_le_bytes([chunk[i], chunk[i + 1], chunk[i + 2], chunk[i + 3]]);
             state.a = state.a.wrapping_add(word(0));
@@ -74,7 +74,7 @@ impl State {
             state.c = state.c.wrapping_add(word(8));
             state.mix();
         }
-        for (i, byte) in chunks.remainder().iter().enumerate() {
+        for (i, byte) in remainder.iter().enumerate() {
             let byte = u32::from(*byte);
             match i {
                 0..4 => state.a = state.a.wrapping_add(byte << (8 * i)),

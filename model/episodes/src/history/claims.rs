@@ -110,7 +110,7 @@ impl Claims {
             // The job was finished or handed back.
             Writer::Stopping(worker) if claim.holder == Some(worker) => return None,
             Writer::Worker(worker) if claim.holder == Some(worker) => {
-                Some(worker).filter(|_| !claim.is_undone_by(change))
+                (!claim.is_undone_by(change)).then_some(worker)
             }
             Writer::Worker(worker) | Writer::Stopping(worker) => {
                 claim.unclaimed.clone_from(old);

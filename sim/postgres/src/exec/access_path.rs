@@ -25,7 +25,7 @@ use crate::{IndexSearch, RelId, Store, VersionId, compare_values};
 const DEDUP_COST: f64 = 0.02;
 
 /// Index entries, as pairs of rank and tuple version.
-pub(super) type IndexEntries = SmallVec<[(usize, VersionId); 8]>;
+pub(super) type IndexEntries = SmallVec<(usize, VersionId), 8>;
 
 /// The execution strategy for an `IN` subquery that locks rows.
 pub(super) enum SemiJoinStrategy {
@@ -305,7 +305,7 @@ impl Exec<'_> {
         entry: usize,
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
-        let mut operands: SmallVec<[Value; 2]> = SmallVec::new();
+        let mut operands: SmallVec<Value, 2> = SmallVec::new();
         for condition in keys {
             let operand = match condition.op {
                 KeyOp::IsNull => Value::Null,

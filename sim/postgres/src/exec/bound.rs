@@ -17,7 +17,7 @@ pub(super) struct BoundRow {
 }
 
 /// One combination of rows, owned. The common case of few entries needs no allocation.
-pub(super) type BoundRows = SmallVec<[BoundRow; 2]>;
+pub(super) type BoundRows = SmallVec<BoundRow, 2>;
 
 impl BoundRow {
     /// Wraps a computed row, which has no stored version.

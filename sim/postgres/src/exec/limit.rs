@@ -196,7 +196,7 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
     ) -> Result<Vec<BoundRows>, Unpredicted> {
         let entry = &source.range[at];
-        let mut bound = BoundRows::from_elem(BoundRow::default(), source.range.len());
+        let mut bound: BoundRows = smallvec::from_elem(BoundRow::default(), source.range.len());
         let mut own = source.split_conditions(at).0;
         own.retain(|conjunct| conjunct.uses & !(1 << at) == 0);
         let mut rows = Vec::new();

@@ -304,7 +304,7 @@ pub(super) struct TransitionRows {
 /// Returns the target columns of the assignments.
 pub(super) fn assigned_columns(
     set: &[rowlock_sql_postgres::plan::write::Assignment],
-) -> SmallVec<[usize; 4]> {
+) -> SmallVec<usize, 4> {
     set.iter().map(|a| a.column).collect()
 }
 

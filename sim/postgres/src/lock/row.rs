@@ -153,7 +153,7 @@ enum LockStage {
     /// Examine the version.
     Examine,
     /// Wait for each of these conflicting holders in turn.
-    WaitForHolders(SmallVec<[Xid; 2]>),
+    WaitForHolders(SmallVec<Xid, 2>),
     /// Also lock this newer version.
     LockNewer(VersionId),
     /// Fetch this version, the next one in the update chain.
@@ -381,7 +381,7 @@ impl Store {
         &mut self,
         state: &mut RowLockState,
         req: &RowLockRequest,
-        waits_for: SmallVec<[Xid; 2]>,
+        waits_for: SmallVec<Xid, 2>,
         newer: bool,
     ) -> Transition {
         if req.policy != WaitPolicy::Block {
@@ -578,7 +578,7 @@ impl Store {
         version: VersionId,
         session: SessionId,
         strength: RowLock,
-    ) -> SmallVec<[Xid; 2]> {
+    ) -> SmallVec<Xid, 2> {
         let holders = self.version(version).holders.iter();
         let conflicting = holders.filter(|holder| {
             holder.owner.session != session && holder.hold.strength().conflicts(strength)

@@ -522,7 +522,7 @@ pub(crate) struct SettingStack {
     after_commit: Rc<CachedSettings>,
     /// The values of the two fields above at the start of the transaction and of each open
     /// subtransaction.
-    saved: SmallVec<[(Rc<CachedSettings>, Rc<CachedSettings>); 1]>,
+    saved: SmallVec<(Rc<CachedSettings>, Rc<CachedSettings>), 1>,
     /// The values that `RESET` restores.
     reset_values: Rc<CachedSettings>,
 }

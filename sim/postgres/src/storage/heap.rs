@@ -27,7 +27,7 @@ pub struct Heap {
     /// The tuple versions.
     pub items: Vec<VersionId>,
     /// The table's indexes.
-    pub indexes: SmallVec<[RelId; 4]>,
+    pub indexes: SmallVec<RelId, 4>,
     /// The fill level of the table's pages.
     pub filled: PageFill,
 }
@@ -62,7 +62,7 @@ impl Heap {
         };
         if !self.items.is_sorted_by_key(root) {
             let items = self.items.iter().enumerate();
-            let mut order: SmallVec<[(u64, usize); 8]> =
+            let mut order: SmallVec<(u64, usize), 8> =
                 items.map(|(at, item)| (root(item), at)).collect();
             order.sort_unstable();
             for (_, at) in order {

@@ -124,7 +124,7 @@ pub struct Version {
     /// The transactions in progress that hold the version, with at most one update or delete. They
     /// are in acquisition order, which is also the order in which a waiter waits for them. The
     /// server uses transaction ID order.
-    pub holders: SmallVec<[Holder; 1]>,
+    pub holders: SmallVec<Holder, 1>,
     /// The committed update or deletion. Such a version is retained while some snapshot does not
     /// see that commit or a transaction still locks it.
     pub deletion: Option<Deletion>,

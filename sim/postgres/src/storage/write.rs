@@ -76,7 +76,7 @@ pub struct WriteState {
     /// Whether the tuple lock on the version is held.
     queued: bool,
     /// The holders that remain to be waited for.
-    holders: SmallVec<[Xid; 2]>,
+    holders: SmallVec<Xid, 2>,
 }
 
 impl WriteState {
@@ -319,7 +319,7 @@ impl Store {
         let rel = version.table;
         let is_lock = |holder: &&crate::Holder| matches!(holder.hold, Hold::Lock(_));
         let locks = version.holders.iter().filter(is_lock).copied();
-        let carried: SmallVec<[crate::Holder; 1]> = locks.collect();
+        let carried: SmallVec<crate::Holder, 1> = locks.collect();
         let new = self.append(session, cid, rel, row, Some(id));
         self.add_row_holder(session, id, Hold::Update(strength, cid))
             .next = Some(new);

@@ -35,14 +35,14 @@ pub struct Owner {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Level {
     /// The level's own transaction ID and those of the released savepoints below it.
-    pub xids: SmallVec<[Xid; 1]>,
+    pub xids: SmallVec<Xid, 1>,
     /// Whether the first entry of `xids` was assigned to this level itself.
     pub has_own_xid: bool,
     /// The versions that the level inserted, locked, updated or deleted, in order. May contain
     /// duplicates.
-    pub touched: SmallVec<[VersionId; 4]>,
+    pub touched: SmallVec<VersionId, 4>,
     /// The heavyweight locks that the level acquired, with one entry per acquisition.
-    pub locks: SmallVec<[(Tag, LockMode); 2]>,
+    pub locks: SmallVec<(Tag, LockMode), 2>,
     /// The level's relation-level changes, if any. Boxed because they are rare and levels are
     /// copied often.
     relations: Option<Box<RelationChanges>>,
@@ -90,11 +90,11 @@ pub struct Xact {
     /// The owning session.
     pub session: SessionId,
     /// The nesting levels, outermost first. Empty while no transaction is open.
-    pub levels: SmallVec<[Level; 1]>,
+    pub levels: SmallVec<Level, 1>,
     /// The current command ID.
     pub command: u32,
     /// The commit sequence numbers of the registered snapshots, with one entry per registration.
-    pub snapshots: SmallVec<[u64; 2]>,
+    pub snapshots: SmallVec<u64, 2>,
     /// The session-level advisory locks, with one entry per acquisition.
     pub session_locks: Vec<(Tag, LockMode)>,
     /// The lock that the session is waiting for.
@@ -473,7 +473,7 @@ impl Store {
             self.trace_undone(session, depth, &held);
         }
         let at = usize::from(depth);
-        let levels: SmallVec<[Level; 1]> = self.xact_mut(session).levels.drain(at..).collect();
+        let levels: SmallVec<Level, 1> = self.xact_mut(session).levels.drain(at..).collect();
         for (version, row) in relation_changes(&levels).flat_map(|r| &r.rewritten).rev() {
             let version = *version;
             let row = row.clone();
@@ -530,7 +530,7 @@ impl Store {
             main_table_locks.retain(|(tag, mode)| self.holds(session, *tag, *mode));
             self.xact_mut(session).main_table_locks = main_table_locks;
         }
-        let mut done: SmallVec<[Tag; 4]> = SmallVec::new();
+        let mut done: SmallVec<Tag, 4> = SmallVec::new();
         for level in levels {
             for (tag, _) in &level.locks {
                 if !done.contains(tag) {
@@ -544,7 +544,7 @@ impl Store {
     /// Returns the distinct versions that the levels at `depth` and deeper created or hold. These
     /// are the versions they touched, plus newer versions to which an update carried their locks.
     #[inline(always)]
-    pub(crate) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<[VersionId; 8]> {
+    pub(crate) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<VersionId, 8> {
         let levels = &self.xact(session).levels[usize::from(depth)..];
         let mut held = SmallVec::new();
         // A walk can stop at a version that starts its own. Otherwise, many updates of one row take

@@ -44,7 +44,7 @@ pub(super) struct Section {
 
 /// Decodes the table of sections.
 pub(super) fn sections(table: &[u8]) -> Vec<Section> {
-    let decode = |header: &[u8]| Section {
+    let decode = |header: &[u8; HEADER_BYTES]| Section {
         name: number(&header[0..4]),
         kind: number(&header[4..8]),
         address: number(&header[16..24]),
@@ -52,7 +52,7 @@ pub(super) fn sections(table: &[u8]) -> Vec<Section> {
         size: number(&header[32..40]),
         link: number(&header[40..44]) as usize,
     };
-    table.chunks_exact(HEADER_BYTES).map(decode).collect()
+    table.as_chunks().0.iter().map(decode).collect()
 }
 
 /// Returns the offsets of the table of segments in the file that starts with `header`.

@@ -50,7 +50,7 @@ fn with_own_symbols(image: &[u8]) -> Option<Vec<u8>> {
     let routine = table.address.checked_sub(table.offset)? + ROUTINE_OFFSET;
     let mut copy = image.to_vec();
     let symbols = copy.get_mut(table.offset as usize..(table.offset + table.size) as usize)?;
-    for symbol in symbols.chunks_exact_mut(SYMBOL_BYTES) {
+    for symbol in symbols.as_chunks_mut::<SYMBOL_BYTES>().0 {
         let name = names.get(elf::number(&symbol[..4]) as usize..)?;
         // The prefix of the name, such as `__vdso_`, depends on the processor.
         if CStr::from_bytes_until_nul(name)
@@ -66,7 +66,10 @@ fn with_own_symbols(image: &[u8]) -> Option<Vec<u8>> {
     // Some readers, such as the crate rustix, require a symbol to be within the loaded segment. The
     // two fields are its sizes in the file and in memory.
     let segments = copy.get_mut(elf::segment_table(image))?;
-    let mut segments = segments.chunks_exact_mut(elf::SEGMENT_BYTES);
+    let mut segments = segments
+        .as_chunks_mut::<{ elf::SEGMENT_BYTES }>()
+        .0
+        .iter_mut();
     let loaded = segments.find(|segment| elf::number(&segment[..4]) == libc::PT_LOAD.into())?;
     loaded[32..48].copy_from_slice(&PAGE_OFFSET.to_le_bytes().repeat(2));
     Some(copy)

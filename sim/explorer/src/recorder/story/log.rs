@@ -501,7 +501,7 @@ impl Log {
             let known = labels.iter().position(|label| *label == &event.actor);
             let connection = known.unwrap_or(labels.len());
             labels.extend(known.is_none().then_some(&event.actor));
-            step.connection = Some(connection).filter(|_| event.action().is_none());
+            step.connection = event.action().is_none().then_some(connection);
             let accesses = observed.accesses.iter().filter(|(step, _)| *step == at);
             let traces = accesses.flat_map(|(_, access)| trace_events(access));
             step.traces = traces.map(|event| (connection, event)).collect();

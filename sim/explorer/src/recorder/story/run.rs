@@ -430,7 +430,8 @@ impl<'a> Run<'a> {
 
     /// Returns the committed version of a chain before `step`, or `None` if the row does not exist then.
     pub(super) fn version(&self, chain: usize, step: usize) -> Option<&'a Row> {
-        let initial = Some(self.chains[chain].first).filter(|_| self.chains[chain].is_from_setup);
+        let first = self.chains[chain].first;
+        let initial = self.chains[chain].is_from_setup.then_some(first);
         self.last_write(chain, step)
             .map_or(initial, |write| write.new)
     }

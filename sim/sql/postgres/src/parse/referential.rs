@@ -40,8 +40,8 @@ fn list_length(tokens: &[TokenWithSpan]) -> Option<usize> {
     let (_, rest) = tokens
         .split_first()
         .filter(|(t, _)| t.token == Token::LParen)?;
-    for (index, pair) in rest.chunks_exact(2).enumerate() {
-        match (&pair[0].token, &pair[1].token) {
+    for (index, [name, separator]) in rest.as_chunks().0.iter().enumerate() {
+        match (&name.token, &separator.token) {
             (Token::Word(_), Token::Comma) => {}
             (Token::Word(_), Token::RParen) => return Some(2 * index + 3),
             _ => break,

@@ -250,11 +250,11 @@ fn finalize(state: State, aggregate: &Aggregate) -> Result<Value, DbError> {
 
 /// Builds a JSON object from alternating keys and already converted values.
 fn json_object(items: &[Value], binary: bool) -> Result<Value, DbError> {
-    let member = |pair: &[Value]| {
+    let member = |pair: &[Value; 2]| {
         let name = json::Json::String(pair[0].as_str().unwrap_or_default().to_owned());
         format!("{name} : {}", pair[1].as_str().unwrap_or("null"))
     };
-    let members: Vec<String> = items.chunks_exact(2).map(member).collect();
+    let members: Vec<String> = items.as_chunks().0.iter().map(member).collect();
     let text = format!("{{ {} }}", members.join(", "));
     json::admit(&text)?;
     Ok(match json::parse(&text).filter(|_| binary) {
