@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-latest
     # ./provision needs root and Debian's package archive, and some tests need user namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     timeout-minutes: 360
     strategy:
@@ -33,9 +33,25 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup component add clippy rustfmt
       - run: apt-get update
+      # The builds of actions/setup-python need a newer C library than this container has.
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python
+        run: |
+          micromamba create --yes --quiet --prefix /opt/python --channel conda-forge python=3.15 pip
+          echo /opt/python/bin >>"$GITHUB_PATH"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.command }}

@@ -21,7 +21,7 @@ jobs:
       - name: Compare the tag with the version
         if: github.ref_type == 'tag'
         run: test "$GITHUB_REF_NAME" = "v$(packages/release/version)"
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - name: Build each crate from its package
         run: .ci/deep packages
 
@@ -43,7 +43,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       # On Linux this builds in a manylinux container, so the result needs only glibc 2.28.
       - name: Build the wheel
         uses: PyO3/maturin-action@v1
@@ -51,7 +51,7 @@ jobs:
           working-directory: packages/python
           target: ${{ matrix.target }}
           manylinux: "2_28"
-          rust-toolchain: "1.95"
+          rust-toolchain: "1.100"
           args: --locked --profile lto --out ../../wheels
       - uses: actions/upload-artifact@v5
         with:
@@ -71,6 +71,12 @@ jobs:
           pattern: wheel-*
           merge-multiple: true
           path: dist
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: packages/release/pack dist
       - uses: actions/upload-artifact@v5
         with:
@@ -91,11 +97,14 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - uses: actions/download-artifact@v5
         with:
           name: packages
           path: dist
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: packages/release/test dist
 
   # The action scans the fixed version of an example, which must have no finding.
@@ -109,7 +118,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - uses: actions/download-artifact@v5
         with:
           name: packages
@@ -152,6 +161,9 @@ jobs:
         with:
           name: packages
           path: dist
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - run: packages/release/publish npm dist
         env:
           NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
@@ -164,7 +176,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - run: packages/release/publish crates
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
