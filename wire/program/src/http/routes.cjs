@@ -120,27 +120,31 @@ function observeLoadedFrameworks() {
 
 let hasLookedForHono = false
 
-// Makes Hono report the route of each request. The two paths are those of its CommonJS and ES builds.
+// Makes Hono report the route of each request. Hono 4 has a CommonJS build inside the
+// directory of its ES build, and Hono 5 has only the ES build.
 // Hono is usually an ES module, and Node.js has no list of those. So this loads the module
 // with Hono's `Context`, which gives the same class that the application has.
 function observeHono() {
   if (hasLookedForHono) return
   hasLookedForHono = true
-  for (const build of ['context.js', '../context.js']) {
-    const prototype = loadFromHono(build)?.Context?.prototype
+  for (const build of ['.', '..']) {
+    const prototype = loadFromHono(`${build}/context.js`)?.Context?.prototype
     const original = Object.getOwnPropertyDescriptor(prototype ?? {}, 'req')?.get
     if (!original) continue
+    // In Hono 5, this helper replaces the request's property `matchedRoutes`.
+    const helper = loadFromHono(`${build}/helper/route/index.js`)
+    const routesOf = (req) => req.matchedRoutes ?? helper?.matchedRoutes({ req })
     Object.defineProperty(prototype, 'req', {
       get() {
         const request = original.call(this)
-        attempt(observeHonoRequest, request)
+        attempt(() => observeHonoRequest(request, routesOf))
         return request
       },
     })
   }
 }
 
-// Loads a file, given its path from Hono's CommonJS build. Returns undefined if the project does not have Hono, or
+// Loads a file, given its path from Hono's main module. Returns undefined if the project does not have Hono, or
 // if this version of Node.js cannot `require` an ES module.
 function loadFromHono(file) {
   try {
@@ -152,12 +156,12 @@ function loadFromHono(file) {
 }
 
 // Hono advances `routeIndex` through the middleware and the handlers that match.
-function observeHonoRequest(request) {
+function observeHonoRequest(request, routesOf) {
   if (arrivals.has(request)) return
   const { pathname, search } = new URL(request.url)
   arrivals.set(request, { method: request.method, target: pathname + search })
   const reportCurrent = () => {
-    const route = request.matchedRoutes?.[request.routeIndex]
+    const route = routesOf(request)?.[request.routeIndex]
     const isMiddleware = route?.method === 'ALL' && route.handler.length > 1
     if (route && !isMiddleware) reportMatch(request, route.path, request.param())
   }
