@@ -1,6 +1,6 @@
 module lnd-study
 
-go 1.26.0
+go 1.27.0
 
 replace google.golang.org/protobuf => github.com/lightninglabs/protobuf-go-hex-display v1.33.0-hex-display
 
