@@ -127,7 +127,7 @@ for (const load of ["require", "import"]) {
     execFileSync(process.execPath, ["--require=../wire/program/src/http/detour.cjs", "--input-type=commonjs", "-e", script], { cwd });
     const routes = entries("route").map(({ target, pattern }) => `${target} ${pattern}`);
     const expected = ["/red/tags/old /:team/tags/:tag", "/blue/tags/new?a=1 /:team/tags/:tag"];
-    assert.deepEqual([routes, entries("error")], [load === "require" || process.features.require_module ? expected : [], []]);
+    assert.deepEqual([routes, entries("error")], [expected, []]);
   });
 }
 

@@ -56,7 +56,6 @@ test("its fix holds", async () => {
 });
 
 test("on SQLite, a claim needs BEGIN IMMEDIATE", { skip: !hasVirtualTime && "needs the supervisor" }, async () => {
-  // The program is in Python, because Node.js has no built-in SQLite before version 22.
   const program = `
 import os, sqlite3, sys
 db = sqlite3.connect(os.environ["DATABASE_PATH"])

@@ -1,5 +1,4 @@
-// Gives every Node.js test a time limit, and marks the long ones. `node --test-timeout` would limit
-// whole files instead of tests, and Node.js 18 lacks it.
+// Gives every Node.js test a time limit, and marks the long ones.
 "use strict";
 
 const runner = require("node:test");
