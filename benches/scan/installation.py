@@ -53,6 +53,8 @@ def run(*command: object, cwd: Path | None = None) -> None:
 
 def install_python(source: str, requirements: Path, directory: Path, work: Path) -> None:
     """Creates a virtual environment, and unpacks the source distribution, which has the tests."""
+    if sys.version_info >= (3, 13):
+        sys.exit("The pinned projects need Python 3.11, or 3.12 for guards.py. Use that version.")
     run(sys.executable, "-m", "venv", directory / "venv")
     pip = [directory / "venv/bin/pip", "--quiet"]
     run(*pip, "install", "--no-deps", "--no-compile", "--requirement", requirements)
