@@ -1,6 +1,5 @@
 """Skips a test whose server or package is missing, or fails it with ``ROWLOCK_REQUIRE_LIVE=1``."""
 
-import importlib
 import os
 import shutil
 from pathlib import Path
@@ -18,13 +17,6 @@ def require(is_present, reason):
     if os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") != "0":
         pytest.fail(f"{reason}, and ROWLOCK_REQUIRE_LIVE is set", pytrace=False)
     pytest.skip(reason, allow_module_level=True)
-
-
-def import_tomllib():
-    try:
-        return importlib.import_module("tomllib")
-    except ModuleNotFoundError:
-        require(False, "tomllib needs Python 3.11")
 
 
 def node_modules():

@@ -20,7 +20,7 @@ def increment(rowlock, retry):
         db = await asyncpg.connect(os.environ["DATABASE_URL"])
         try:
             await asyncio.wait_for(db.execute(INCREMENT, 1), 0.5)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             if retry:
                 await db.execute(retry, 1)
         await db.close()

@@ -16,16 +16,15 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from prerequisites import import_tomllib, require
+from prerequisites import require
 
 from rowlock import Explorer, find_binary
-
-tomllib = import_tomllib()
 
 ROOT = Path(__file__).resolve().parents[3]
 # No pattern may match model/claims/README.md, whose Rust blocks are doctests of that crate.

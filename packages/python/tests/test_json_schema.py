@@ -2,15 +2,13 @@
 
 import json
 import subprocess
+import tomllib
 from pathlib import Path
 
 import jsonschema
 import pytest
-from prerequisites import import_tomllib
 
 from rowlock import find_binary
-
-tomllib = import_tomllib()
 
 CORPUS = Path(__file__).parents[3] / "scenarios"
 MINIMAL = 'title = "t"\ndatabases = ["postgres"]\n'

@@ -3,7 +3,7 @@
 import secrets
 import sys
 import uuid
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import psycopg
@@ -194,7 +194,7 @@ def test_serializable_repeats_a_statement_with_its_parameter_types(rowlock, bina
     def program(url):
         mark = "%b" if binary else "%t"
         sql = f"UPDATE account SET balance = balance + {mark}, seen = {mark} WHERE id = {mark}"
-        connect(url).execute(sql, [Decimal("1.5"), datetime(2030, 1, 1, tzinfo=timezone.utc), 1])
+        connect(url).execute(sql, [Decimal("1.5"), datetime(2030, 1, 1, tzinfo=UTC), 1])
 
     rowlock.setup(SCHEMA).guarantees("serializable").process(program, count=2).assert_holds()
 

@@ -5,7 +5,7 @@
 
 import subprocess
 import sys
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
@@ -100,7 +100,7 @@ def test_the_scope_says_that_a_lease_assumes_equal_clocks(rowlock, now, is_assum
     def take(url):
         with psycopg.connect(url, autocommit=True) as db:
             sql = f"UPDATE lease SET n = n + 1, due = {now} + interval '30 s' WHERE due < {now}"
-            db.execute(sql, {"now": datetime.now(timezone.utc)})
+            db.execute(sql, {"now": datetime.now(UTC)})
 
     rowlock.setup(
         "CREATE TABLE lease (n int, due timestamptz); INSERT INTO lease VALUES (0, '2000-01-01')"

@@ -3,7 +3,7 @@
 import os
 import select
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
@@ -32,9 +32,9 @@ def test_a_statement_that_no_other_process_can_see_can_time_out(rowlock):
 def take_lease():
     """Takes a lease of 30 seconds by its own clock, and records whether it is still valid."""
     with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
-        end = datetime.now(timezone.utc) + timedelta(seconds=30)
+        end = datetime.now(UTC) + timedelta(seconds=30)
         db.execute("UPDATE lease SET until = %s", [end])
-        db.execute("UPDATE lease SET is_lost = until < %s", [datetime.now(timezone.utc)])
+        db.execute("UPDATE lease SET is_lost = until < %s", [datetime.now(UTC)])
 
 
 def test_the_first_statement_of_a_program_can_arrive_after_its_own_deadline(rowlock):

@@ -42,7 +42,7 @@ def test_reading_a_frozen_clock_does_not_advance_it():
     clock = TickingClock()
 
     def fake_time():
-        return clock().replace(tzinfo=datetime.timezone.utc).timestamp()
+        return clock().replace(tzinfo=datetime.UTC).timestamp()
 
     fake_time.__module__ = "freezegun.api"
     modules = {"freezegun.api": types.SimpleNamespace(freeze_factories=[clock])}

@@ -15,7 +15,7 @@ def run(main: Main, driver: ModuleType, connections: int) -> None:
     asyncio.run(_open_and_run(main, client, connections))
 
 
-async def _open_and_run(main: Main, client: "_AsyncClient", connections: int) -> None:
+async def _open_and_run(main: Main, client: _AsyncClient, connections: int) -> None:
     for on in range(connections):
         await client.open()
         if connections > 1:

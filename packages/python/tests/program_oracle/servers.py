@@ -161,7 +161,7 @@ class _Daemon(Server):
             try:
                 self._observer = self._connect()
                 break
-            except (psycopg2.OperationalError, pymysql.OperationalError):
+            except psycopg2.OperationalError, pymysql.OperationalError:
                 if process.poll() is not None:
                     raise RuntimeError(f"the server has not started:\n{log.read_text()}") from None
                 time.sleep(0.1)
