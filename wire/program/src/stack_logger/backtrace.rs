@@ -32,6 +32,9 @@ const ORMS: [(&str, Orm); 3] = [
 pub(super) struct Frame {
     /// Its package and its modules, such as `["sqlx_postgres", "connection", "executor"]`.
     module: Vec<String>,
+    /// The name of the method, if the symbol has the form `<Type>::method`. `module` is then that of the
+    /// type, and the method may be defined in any other.
+    method: Option<String>,
     /// The path of its source file, and its line.
     place: Option<(String, u32)>,
 }
@@ -40,6 +43,7 @@ impl Frame {
     /// Reads a line such as `3: 0x55d0 - <sqlx_core::pool::Pool<DB> as Executor>::fetch::h19`.
     fn of_symbol(line: &str) -> Frame {
         let symbol = line.split_once(" - ").map_or(line, |(_, symbol)| symbol);
+        let method = method_of(symbol).map(str::to_owned);
         let symbol = symbol.trim_start_matches(['<', '&']);
         let names = symbol.trim_start_matches("mut ").split("::");
         // The names of types start with a capital. The newer mangling adds `[HASH]` to a package.
@@ -47,6 +51,7 @@ impl Frame {
         let names = names.filter_map(|name| name.split(['[', '<']).next());
         Frame {
             module: names.map(str::to_owned).collect(),
+            method,
             place: None,
         }
     }
@@ -61,6 +66,7 @@ impl Frame {
         let modules = file.split('/').filter(|name| *name != "mod");
         Some(Frame {
             module: Vec::from_iter(std::iter::once(package).chain(modules.map(str::to_owned))),
+            method: None,
             place: Some((format!("{stem}.rs"), line)),
         })
     }
@@ -74,15 +80,28 @@ impl Frame {
             .all(|name| own.next().is_some_and(|segment| segment == name))
     }
 
-    /// Returns whether the frame is in `module` itself, and not in one of its submodules.
-    pub(super) fn is_directly_in(&self, module: &str) -> bool {
+    /// Returns whether the frame can be that of `method`, which is defined in `module` itself. A frame
+    /// that is known by its file can be any method of that module.
+    pub(super) fn can_be(&self, module: &str, method: &str) -> bool {
         self.module.iter().eq(module.split("::"))
+            && self.method.as_ref().is_none_or(|name| name == method)
     }
 
     fn is_intermediary(&self) -> bool {
         let mut packages = INTERMEDIARIES.split_whitespace();
         packages.any(|package| self.is_within(package))
     }
+}
+
+/// Returns the method in a symbol such as `<Pool<Postgres> as Executor>::fetch::{closure#0}`.
+fn method_of(symbol: &str) -> Option<&str> {
+    let rest = symbol.strip_prefix('<')?;
+    let mut depth = 1;
+    let end = rest.find(|character| {
+        depth += i32::from(character == '<') - i32::from(character == '>');
+        depth == 0
+    })?;
+    rest[end..].split("::").nth(1)
 }
 
 /// Splits a path into the name of its package's directory, and the part below `src`.

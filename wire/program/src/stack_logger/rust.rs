@@ -133,7 +133,7 @@ impl Senders {
         // transaction.
         let mut frames = caller.frames().iter();
         let is_getting_ready =
-            frames.any(|frame| frame.is_directly_in("sqlx_postgres::connection"));
+            frames.any(|frame| frame.can_be("sqlx_postgres::connection", "wait_until_ready"));
         let statement = Statement::batch(sql, dialect).next();
         let is_own = match statement.and_then(|statement| statement.transaction_control()) {
             Some(TransactionControl::Rollback { .. } | TransactionControl::RollbackTo(_)) => false,
@@ -240,6 +240,17 @@ mod tests {
             program.wait(10);
             program.send(1, CONNECTION, requests);
             assert_eq!(program.caller(1, "SELECT 1"), None);
+        }
+    }
+
+    #[test]
+    fn a_method_of_the_connection_is_recognized_by_its_name() {
+        for (method, is_own) in [("run", true), ("wait_until_ready", false)] {
+            let mut program = Program::default();
+            let symbol =
+                format!("<sqlx_postgres[3f]::connection::PgConnection>::{method}::{{closure#0}}");
+            program.send(1, &symbol, &[QUERY]);
+            assert_eq!(program.caller(1, "SELECT 1").is_some(), is_own, "{method}");
         }
     }
 
