@@ -70,11 +70,13 @@ pub(crate) fn command() -> Result<Found, String> {
     ))
 }
 
-/// Returns the directory, such as `target/debug`, whose `deps` has the running test.
+/// Returns the directory, such as `target/debug`, in which Cargo has built the running test. The test
+/// is in its subdirectory `build/PACKAGE/HASH/out`.
 fn profile_of_test() -> Option<PathBuf> {
     let executable = env::current_exe().ok()?;
-    let deps = executable.parent().filter(|deps| deps.ends_with("deps"))?;
-    deps.parent().map(Path::to_owned)
+    let build = executable.ancestors().nth(4)?;
+    let profile = build.parent().filter(|_| build.ends_with("build"));
+    profile.map(Path::to_owned)
 }
 
 /// A clone of Rowlock's repository.
@@ -214,15 +216,16 @@ fn dependency_files(build: &Path) -> Vec<PathBuf> {
     if complete.is_file() {
         return vec![complete];
     }
-    let deps = build.with_file_name("deps");
     let built = modified(build);
-    let mut files = entries(&deps);
+    let packages = entries(&build.with_file_name("build"));
+    let units = packages.iter().flat_map(|package| entries(package));
+    let mut files = Vec::from_iter(units.flat_map(|unit| entries(&unit.join("out"))));
     files.retain(|file| {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         name.strip_suffix(".d").is_some_and(|stem| {
-            let is_library = || deps.join(format!("lib{stem}.rlib")).is_file();
+            let is_library = || file.with_file_name(format!("lib{stem}.rlib")).is_file();
             stem.starts_with("rowlock_") && is_library()
-                || stem.starts_with("rowlock-") && modified(&deps.join(stem)) == built
+                || stem == "rowlock" && modified(&file.with_file_name(stem)) == built
         })
     });
     files
@@ -338,11 +341,15 @@ mod tests {
         let root = directory.path();
         let repository = Repository { root: root.into() };
         let build = write(root, "debug/rowlock", "", 20);
-        write(root, "debug/deps/rowlock-1", "", 20);
-        write(root, "debug/deps/rowlock-1.d", "x: main.rs\n", 20);
-        write(root, "debug/deps/librowlock_sim-2.rlib", "", 10);
-        write(root, "debug/deps/rowlock_sim-2.d", "x: sim.rs\n", 10);
-        write(root, "debug/deps/rowlock_sim-3.d", "x: test.rs\n", 10);
+        for (name, text, modified_s) in [
+            ("rowlock-cli/1/out/rowlock", "", 20),
+            ("rowlock-cli/1/out/rowlock.d", "x: main.rs\n", 20),
+            ("rowlock-sim/2/out/librowlock_sim-2.rlib", "", 10),
+            ("rowlock-sim/2/out/rowlock_sim-2.d", "x: sim.rs\n", 10),
+            ("rowlock-sim/3/out/rowlock_sim-3.d", "x: test.rs\n", 10),
+        ] {
+            write(root, &format!("debug/build/{name}"), text, modified_s);
+        }
         write(root, "test.rs", "", 30);
         assert_eq!(repository.changed_input(&build), None);
         for name in ["sim.rs", "main.rs"] {

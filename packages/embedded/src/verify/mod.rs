@@ -380,10 +380,12 @@ fn save(file: &ScheduleFile, test: &TestName) -> io::Result<PathBuf> {
 /// directory.
 fn schedule_directory() -> io::Result<PathBuf> {
     let program = std::env::current_exe().unwrap_or_default();
+    // Cargo puts a test into `target/PROFILE/build/PACKAGE/HASH/out`.
     let target = program
-        .parent()
-        .filter(|deps| deps.ends_with("deps"))
-        .and_then(|deps| deps.parent()?.parent());
+        .ancestors()
+        .nth(4)
+        .filter(|build| build.ends_with("build"))
+        .and_then(|build| build.parent()?.parent());
     match target {
         Some(target) => Ok(target.join("rowlock")),
         None => file::default_directory(),
