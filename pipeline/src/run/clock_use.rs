@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rowlock_model::Dialect;
-use rowlock_model::sql_text::{Token, names_clock, statements, tokens, unquote};
+use rowlock_model::sql_text::{Token, names_clock, tokens, unquote};
+use rowlock_scenarios::setup::translate;
 
 use super::Case;
 
@@ -65,8 +66,9 @@ pub(super) fn may_compare_with_clock(case: &Case) -> bool {
 fn reaches_comparison(sent: &[&str], setups: &[&str], dialect: Dialect) -> bool {
     let sent = sent.iter().map(|sql| read(sql, dialect));
     let definitions = setups.iter().flat_map(|script| {
-        let ranges = statements(script, dialect).into_iter();
-        ranges.filter_map(|range| Definition::of(&script[range], dialect))
+        let (translation, ranges) = translate(script, dialect);
+        let ranges = ranges.into_iter();
+        ranges.filter_map(move |range| Definition::of(&translation.sql[range], dialect))
     });
     let reached = reach(sent.collect(), definitions.collect());
     let all = || {
@@ -528,6 +530,20 @@ mod tests {
         let event = "CREATE EVENT reap ON SCHEDULE EVERY 1 SECOND DO DELETE FROM a WHERE b < NOW()";
         let cases = [(dumped, "SELECT * FROM ready"), (event, UPDATE)];
         check(Dialect::MySql, &cases, true);
+    }
+
+    #[test]
+    fn the_commands_of_a_client_hide_no_definition() {
+        let view = "CREATE VIEW ready AS SELECT id FROM job WHERE until < now()";
+        let query = "SELECT * FROM ready";
+        for (dialect, before, after) in [
+            (Dialect::Postgres, "COPY t FROM stdin;\nit's\n\\.", ""),
+            (Dialect::Postgres, "\\echo views", ""),
+            (Dialect::MySql, "DELIMITER $$", "$$\nDELIMITER ;"),
+        ] {
+            let setup = format!("{before}\n{view}{after}");
+            check(dialect, &[(&setup, query)], true);
+        }
     }
 
     #[test]

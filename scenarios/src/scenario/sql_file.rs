@@ -2,14 +2,15 @@
 
 use std::ops::Range;
 
-use rowlock_model::psql_script::{self, Translation};
+use rowlock_model::Dialect;
+use rowlock_model::psql_script::Translation;
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::sql_text::Statement;
-use rowlock_model::{Dialect, mysql_script, sql_text};
 
 use super::reader::{Reader, Table};
 use super::setup::read_files;
 use super::{Case, Step, StepAction};
+use crate::setup::translate;
 use crate::source::{Source, Text};
 
 /// Returns the steps of the files that `sql_file` names, if the process has that key.
@@ -21,7 +22,7 @@ pub(super) fn steps(
     let span = table.has("sql_file").then(|| table.key_span("sql_file"))?;
     let mut steps: Vec<Step> = Vec::new();
     for file in read_files(table, "sql_file", database, reader).unwrap_or_default() {
-        let (translation, ranges) = translate(&file, database);
+        let (translation, ranges) = translate(&file.text, database);
         for problem in &translation.problems {
             let line = file.position(problem.position.unwrap_or(0)).line;
             let message = format!("{}:{line}: {}", file.path, problem.message);
@@ -77,21 +78,6 @@ impl Case {
     }
 }
 
-/// Applies the commands of the database's command-line client, as for a `setup_file`. Also returns the
-/// position of each statement in the translation.
-fn translate(file: &Source, database: Dialect) -> (Translation, Vec<Range<usize>>) {
-    let translation = match database {
-        Dialect::Postgres => psql_script::translate_concurrent(&file.text),
-        Dialect::MySql | Dialect::MariaDb => {
-            let script = mysql_script::translate(&file.text);
-            return (Translation::verbatim(&script.sql), script.statements);
-        }
-        Dialect::Sqlite => Translation::verbatim(&file.text),
-    };
-    let ranges = sql_text::statements(&translation.sql, database);
-    (translation, ranges)
-}
-
 /// Returns the statements of a translated file, each with the number of its first line in the file.
 fn statements<'a>(
     file: &Source,
@@ -115,7 +101,7 @@ mod tests {
 
     fn assert_statements(text: &str, database: Dialect, expected: &[(usize, &str)]) {
         let file = Source::new("0002.sql", text);
-        let (translation, ranges) = translate(&file, database);
+        let (translation, ranges) = translate(&file.text, database);
         assert_eq!(statements(&file, &translation, ranges), expected);
     }
 

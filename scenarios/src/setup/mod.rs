@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rowlock_model::psql_script::Translation;
 use rowlock_model::sql_text::{Statement, TransactionControl};
 use rowlock_model::{Dialect, mysql_script, psql_script, setup_script, sql_text};
 
@@ -154,6 +155,21 @@ fn script(file: &Path, text: std::io::Result<String>) -> Result<Source, LoadErro
     let text = text.map_err(|error| LoadError::new(file, error))?;
     let text = migrations::up_section(&text);
     Ok(Source::new(file.display().to_string(), text))
+}
+
+/// Applies the commands of the database's command-line client in `script`, such as `DELIMITER`, and turns the data of
+/// `COPY` into SQL. Also returns the position of each statement in the translation.
+pub fn translate(script: &str, dialect: Dialect) -> (Translation, Vec<Range<usize>>) {
+    let translation = match dialect {
+        Dialect::Postgres => psql_script::translate_concurrent(script),
+        Dialect::MySql | Dialect::MariaDb => {
+            let script = mysql_script::translate(script);
+            return (Translation::verbatim(&script.sql), script.statements);
+        }
+        Dialect::Sqlite => Translation::verbatim(script),
+    };
+    let ranges = sql_text::statements(&translation.sql, dialect);
+    (translation, ranges)
 }
 
 impl Setup {
