@@ -268,10 +268,13 @@ fn omits_the_default_advance() -> TestResult {
     let upsert = format!("{INSERT} ON CONFLICT DO NOTHING");
     let text = scenario("postgres", UNIQUE, &read, &upsert);
     let stopped = format!("{text}\n[bounds]\nclock = 0");
-    let (cases, _) = check(&[text, stopped], &[], 3)?;
+    let in_condition = scenario("postgres", UNIQUE, TEXT_SEARCH, &upsert)
+        .replace("read.rows == 0", "read.rows == 0 and now >= now");
+    let (cases, _) = check(&[text, stopped, in_condition], &[], 3)?;
     assert_case(&cases[0], "incomplete", "detail", "clock advances");
     assert_case(&cases[0], "incomplete", "notes", "`bounds.clock` to 0");
     assert_case(&cases[1], "holds", "notes", "continued on");
+    assert_case(&cases[2], "incomplete", "detail", "clock advances");
     Ok(())
 }
 

@@ -13,6 +13,8 @@ use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::{Token, names_clock, tokens, unquote};
+use rowlock_scenarios::expr::Expr;
+use rowlock_scenarios::scenario::Body;
 use rowlock_scenarios::setup::translate;
 
 use super::Case;
@@ -48,10 +50,16 @@ const PLAIN_CALLS: [&str; 9] = [
 ];
 
 /// Returns whether a step, a connect script or a property of `case` can reach a comparison with the
-/// clock. That is assumed if a program creates the schema, whose definitions are then unknown.
+/// clock. That is assumed if an expression such as `when` uses `now`, and if a program creates the
+/// schema, whose definitions are then unknown.
 pub(super) fn may_compare_with_clock(case: &Case) -> bool {
     let mut sent = Vec::from_iter(case.queries().map(|(_, sql)| sql));
     for process in &case.processes {
+        if let Body::Steps(program) = &process.body
+            && program.expressions().any(Expr::reads_clock)
+        {
+            return true;
+        }
         let steps = process.steps().iter().filter_map(|step| step.sql());
         sent.extend(steps.map(|sql| &**sql));
         sent.extend(process.connect.as_ref().map(|script| &*script.text));

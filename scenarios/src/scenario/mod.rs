@@ -406,6 +406,15 @@ pub struct Program {
 }
 
 impl Program {
+    /// Returns the expressions of `until`, and of the keys `when` and `set` of the steps.
+    pub fn expressions(&self) -> impl Iterator<Item = &Expr> {
+        let of_steps = self.steps.iter().flat_map(|step| {
+            let assigned = step.set.iter().map(|(_, expr)| expr);
+            step.when.iter().chain(assigned)
+        });
+        self.until.iter().chain(of_steps)
+    }
+
     /// Returns whether the process can have more than one round, because it repeats or retries.
     pub fn can_start_over(&self) -> bool {
         self.repeat || self.steps.iter().any(|step| !step.retry.is_empty())

@@ -12,12 +12,10 @@ impl Script {
     /// behavior in the same way, which symmetry reduction relies on.
     pub fn has_opaque_identifiers(&self) -> bool {
         let program = &self.program;
-        let mut exprs: Vec<&Expr> = program.until.iter().collect();
+        let mut exprs: Vec<&Expr> = program.expressions().collect();
         let mut statements = Vec::new();
         let mut constants: Vec<&Value> = program.vars.iter().collect();
         for step in &program.steps {
-            exprs.extend(&step.when);
-            exprs.extend(step.set.iter().map(|(_, expr)| expr));
             match &step.action {
                 StepAction::Sql(statement) => statements.push(statement),
                 StepAction::Choose(options) => constants.extend(options.iter()),
