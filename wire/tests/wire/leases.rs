@@ -42,6 +42,26 @@ fn worker<const HOURS: u32>() -> Box<dyn Driven> {
     })
 }
 
+/// Returns a worker like [`worker`], whose statements return one row whether or not it gets the lease.
+fn worker_with_one_row() -> Box<dyn Driven> {
+    let claim = "WITH taken AS (UPDATE job SET until = now() + interval '8 hours' \
+                 WHERE NOT done AND (until IS NULL OR until < now()) RETURNING 1) \
+                 SELECT (SELECT 'claimed' FROM taken)";
+    EventLoop::start(move |program, event| match event {
+        Event::Start => program.connect(),
+        Event::Connected => program.send("claim", claim),
+        Event::Reply("claim") => {
+            let is_mine = program.reply_contains("claimed");
+            let work = format!(
+                "WITH finished AS (UPDATE job SET done = true WHERE {is_mine}), \
+                 logged AS (INSERT INTO log SELECT 1 WHERE {is_mine}) SELECT 1"
+            );
+            program.send("work", &work);
+        }
+        _ => program.exit(Exit::Success),
+    })
+}
+
 /// Returns a program that logs in for two hours, and fails if its session is not valid afterward.
 fn user<const OWNER: u32>() -> Box<dyn Driven> {
     let login = format!("INSERT INTO login VALUES ({OWNER}, now() + interval '2 hours')");
@@ -63,6 +83,11 @@ fn a_pause_outlasts_a_lease_of_up_to_a_day() {
     assert_violated(&by_default([worker::<2>; 2]).verdict);
     assert_violated(&by_default([worker::<24>; 2]).verdict);
     assert_eq!(by_default([worker::<48>; 2]).verdict, Verdict::Holds);
+}
+
+#[test]
+fn a_lease_is_found_if_only_a_returned_value_shows_it() {
+    assert_violated(&by_default([worker_with_one_row; 2]).verdict);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use rowlock_engine::database::Response;
 use rowlock_model::schedule::Choice;
-use rowlock_model::work;
+use rowlock_model::{QueryResult, Value, work};
 
 use super::choices::is_work;
 use super::delays::grid_steps;
@@ -39,13 +39,18 @@ const SLEEPS_MAX: usize = 2;
 const STEPS_MAX: usize = 1_000;
 
 /// The part of a response that does not vary with the time at which it is given: whether it is an
-/// error, and the numbers of returned and of affected rows of each statement.
-type Outline = (bool, Vec<(usize, u64)>);
+/// error, and for each statement the numbers of returned and of affected rows, and the number of its
+/// values that are false or NULL. A function that has not got a lease often returns such a value.
+type Outline = (bool, Vec<(usize, u64, usize)>);
 
 fn outline(response: &Response) -> Outline {
-    let replies = response.replies().iter();
-    let counts = replies.map(|reply| (reply.rows.len(), reply.affected));
-    (response.error().is_some(), counts.collect())
+    let counts = |reply: &QueryResult| {
+        let values = reply.rows.iter().flat_map(|row| row.iter());
+        let refusals = values.filter(|value| matches!(value, Value::Bool(false) | Value::Null));
+        (reply.rows.len(), reply.affected, refusals.count())
+    };
+    let replies = response.replies().iter().map(counts);
+    (response.error().is_some(), replies.collect())
 }
 
 /// Returns the length of a lease that ends in `micros`, rounded up to minutes. Returns `None` if a
