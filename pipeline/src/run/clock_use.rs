@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rowlock_model::Dialect;
-use rowlock_model::sql_text::{Token, names_clock, statements, tokens, unquote};
+use rowlock_model::sql_text::{Token, names_clock, tokens, unquote};
+use rowlock_scenarios::expr::Expr;
+use rowlock_scenarios::scenario::Body;
+use rowlock_scenarios::setup::translate;
 
 use super::Case;
 
@@ -47,10 +50,16 @@ const PLAIN_CALLS: [&str; 9] = [
 ];
 
 /// Returns whether a step, a connect script or a property of `case` can reach a comparison with the
-/// clock. That is assumed if a program creates the schema, whose definitions are then unknown.
+/// clock. That is assumed if an expression such as `when` uses `now`, and if a program creates the
+/// schema, whose definitions are then unknown.
 pub(super) fn may_compare_with_clock(case: &Case) -> bool {
     let mut sent = Vec::from_iter(case.queries().map(|(_, sql)| sql));
     for process in &case.processes {
+        if let Body::Steps(program) = &process.body
+            && program.expressions().any(Expr::reads_clock)
+        {
+            return true;
+        }
         let steps = process.steps().iter().filter_map(|step| step.sql());
         sent.extend(steps.map(|sql| &**sql));
         sent.extend(process.connect.as_ref().map(|script| &*script.text));
@@ -65,8 +74,9 @@ pub(super) fn may_compare_with_clock(case: &Case) -> bool {
 fn reaches_comparison(sent: &[&str], setups: &[&str], dialect: Dialect) -> bool {
     let sent = sent.iter().map(|sql| read(sql, dialect));
     let definitions = setups.iter().flat_map(|script| {
-        let ranges = statements(script, dialect).into_iter();
-        ranges.filter_map(|range| Definition::of(&script[range], dialect))
+        let (translation, ranges) = translate(script, dialect);
+        let ranges = ranges.into_iter();
+        ranges.filter_map(move |range| Definition::of(&translation.sql[range], dialect))
     });
     let reached = reach(sent.collect(), definitions.collect());
     let all = || {
@@ -528,6 +538,20 @@ mod tests {
         let event = "CREATE EVENT reap ON SCHEDULE EVERY 1 SECOND DO DELETE FROM a WHERE b < NOW()";
         let cases = [(dumped, "SELECT * FROM ready"), (event, UPDATE)];
         check(Dialect::MySql, &cases, true);
+    }
+
+    #[test]
+    fn the_commands_of_a_client_hide_no_definition() {
+        let view = "CREATE VIEW ready AS SELECT id FROM job WHERE until < now()";
+        let query = "SELECT * FROM ready";
+        for (dialect, before, after) in [
+            (Dialect::Postgres, "COPY t FROM stdin;\nit's\n\\.", ""),
+            (Dialect::Postgres, "\\echo views", ""),
+            (Dialect::MySql, "DELIMITER $$", "$$\nDELIMITER ;"),
+        ] {
+            let setup = format!("{before}\n{view}{after}");
+            check(dialect, &[(&setup, query)], true);
+        }
     }
 
     #[test]
