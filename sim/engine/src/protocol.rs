@@ -245,7 +245,7 @@ pub trait Protocol {
     fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError>;
 
     /// Gives a terminated session the state of a new one with this default isolation level. It keeps
-    /// its ID. On PostgreSQL, it gets a new process ID.
+    /// its ID, but gets a new [process ID](Self::backend_pid).
     fn reopen(&mut self, session: SessionId, isolation: Option<Isolation>);
 
     /// Frees the memory that only undo needs, which invalidates all marks. A long-running server

@@ -13,8 +13,8 @@ use crate::splitmix;
 /// PostgreSQL process IDs: the highest ones that Linux assigns (`pid_max` is 4,194,304).
 pub const POSTGRES_PROCESS: Range<i64> = 4_190_001..4_190_257;
 
-/// PostgreSQL process IDs of the connections that take the place of closed ones.
-pub const POSTGRES_LATER_PROCESS: Range<i64> = 1_412_000_000..1_413_024_000;
+/// The process IDs or connection IDs of the connections that take the place of closed ones.
+const LATER_PROCESS: Range<i64> = 1_412_000_000..1_413_024_000;
 
 /// PostgreSQL transaction IDs.
 pub const POSTGRES_TRANSACTION: Range<i64> = 3_041_000_001..3_042_000_000;
@@ -27,6 +27,17 @@ pub const INNODB_THREAD: Range<i64> = 4_192_001..4_192_257;
 
 /// InnoDB transaction IDs.
 pub const INNODB_TRANSACTION: Range<i64> = 4_193_001..4_193_257;
+
+/// Returns the process ID or connection ID of a session whose ID `predecessors` earlier connections have
+/// had. `first` has the IDs of the sessions without a predecessor. As on a server, the IDs wrap around
+/// in the end, here after 4,000 connections with one session ID.
+pub fn process_id(first: Range<i64>, session: SessionId, predecessors: u32) -> i64 {
+    if predecessors == 0 {
+        return first.start + i64::from(session.0);
+    }
+    let number = i64::from(predecessors) << u8::BITS | i64::from(session.0);
+    LATER_PROCESS.start + number % (LATER_PROCESS.end - LATER_PROCESS.start)
+}
 
 /// Returns the `n`th random number of a session. Unlike on a real server, it is the same in every
 /// run. It is distinct from all others, which is the property that programs rely on.
@@ -59,11 +70,11 @@ pub fn time_based_uuid(session: SessionId, n: u64) -> String {
 /// Returns the kind of identifier that `number` is, if the simulated server assigned it.
 pub fn server_id_kind(dialect: Dialect, number: i64) -> Option<ServerIdKind> {
     let (processes, transactions): (&[Range<i64>], _) = match dialect {
-        Dialect::Postgres => (
-            &[POSTGRES_PROCESS, POSTGRES_LATER_PROCESS],
-            POSTGRES_TRANSACTION,
+        Dialect::Postgres => (&[POSTGRES_PROCESS, LATER_PROCESS], POSTGRES_TRANSACTION),
+        Dialect::MySql | Dialect::MariaDb => (
+            &[INNODB_PROCESS, LATER_PROCESS, INNODB_THREAD],
+            INNODB_TRANSACTION,
         ),
-        Dialect::MySql | Dialect::MariaDb => (&[INNODB_PROCESS, INNODB_THREAD], INNODB_TRANSACTION),
         Dialect::Sqlite => return None,
     };
     if processes.iter().any(|range| range.contains(&number)) {

@@ -14,7 +14,6 @@ use rowlock_model::schedule::{ProtocolStep, SessionId};
 use rowlock_model::{Column, DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::parse::ast::Statement;
 
-use crate::exec::functions::connection_id;
 use crate::session::columns;
 use crate::session::state::{NextTransaction, SessionState};
 use crate::session::statement::PlannedStatement;
@@ -193,10 +192,13 @@ impl MySql {
             let state = self.store.session(session);
             let attachment = state.attachment.clone();
             let schema = Arc::clone(&state.schema);
+            let predecessors = state.predecessors;
             self.reopen(session, attachment.as_ref().map(|known| known.isolation));
             let state = self.store.session_mut(session);
             state.attachment = attachment;
             state.schema = schema;
+            // The connection stays the same, and so keeps its ID.
+            state.predecessors = predecessors;
         }
         self.store.session_mut(session).reports_found_rows = counts_found_rows;
         if self.store.schema().databases.is_some() {
@@ -308,7 +310,7 @@ impl Protocol for MySql {
     }
 
     fn backend_pid(&self, session: SessionId) -> i32 {
-        connection_id(session) as i32
+        self.store.connection_id(session) as i32
     }
 
     fn start_clock(&mut self, now_micros: i64) {
@@ -332,6 +334,7 @@ impl Protocol for MySql {
         let state = self.store.session_mut(session);
         *state = SessionState {
             uuid_count: state.uuid_count,
+            predecessors: state.predecessors + u32::from(state.closed_error.is_some()),
             ..fresh
         };
         self.restart_idle_timer(session);

@@ -187,3 +187,25 @@ fn what_frameworks_send_has_the_servers_result() {
     client.run("INSERT INTO t (n) VALUES (2.5e0), (3.5e0), (2.5)");
     assert_eq!(client.value("SELECT GROUP_CONCAT(n) FROM t"), "2,4,3");
 }
+
+#[test]
+fn a_connection_id_survives_a_reset_and_is_not_used_again() {
+    const COM_RESET_CONNECTION: &[u8] = b"\x1f";
+    const COM_QUIT: &[u8] = b"\x01";
+    let server = server();
+    let mut earlier_ids = Vec::new();
+    for _ in 0..4 {
+        let mut client = Client::connect(&server, 0);
+        let id = client.value("SELECT CONNECTION_ID()");
+        client.command(COM_RESET_CONNECTION, 1);
+        assert_eq!(client.value("SELECT CONNECTION_ID()"), id);
+        for earlier in &earlier_ids {
+            assert_ne!(id, *earlier);
+            let reply = client.run(&format!("KILL {earlier}"));
+            assert_eq!(error_number(&reply), Some(1094));
+        }
+        earlier_ids.push(id);
+        client.send(0, COM_QUIT);
+        client.0.read_to_end(&mut Vec::new()).unwrap();
+    }
+}

@@ -19,11 +19,6 @@ use crate::session::sql_mode::SqlMode;
 use crate::session::state::WaitReason;
 use crate::storage::journal::JournalEntry;
 
-/// Returns the `CONNECTION_ID()` of a session.
-pub(crate) fn connection_id(session: rowlock_model::schedule::SessionId) -> i64 {
-    server_ids::INNODB_PROCESS.start + i64::from(session.0)
-}
-
 impl Handler<'_> {
     /// Returns the offset of the session's time zone from UTC, in microseconds.
     pub(crate) fn utc_offset_micros(&self) -> i64 {
@@ -273,7 +268,7 @@ impl Handler<'_> {
             },
             F::RowCount => Value::Int(self.store.session(session).row_count),
             F::FoundRows => Value::Int(self.store.session(session).found_rows),
-            F::ConnectionId => Value::Int(connection_id(session)),
+            F::ConnectionId => Value::Int(self.store.connection_id(session)),
             F::Database => Value::Text(self.store.session(session).schema.clone()),
             F::User => Value::text("root@localhost"),
             F::Version => Value::text(self.store.flavor.version()),
@@ -293,7 +288,7 @@ impl Handler<'_> {
             F::IsUsedLock => match self.lock_name(&args[0], "IS_USED_LOCK")? {
                 None => Value::Null,
                 Some(name) => match self.store.user_lock_holder(&name) {
-                    Some(holder) => Value::Int(connection_id(holder)),
+                    Some(holder) => Value::Int(self.store.connection_id(holder)),
                     None => Value::Null,
                 },
             },

@@ -303,6 +303,8 @@ pub struct SessionState {
     pub reports_found_rows: bool,
     /// The number of calls to `UUID()`.
     pub uuid_count: u64,
+    /// The number of earlier connections that have had the ID of this session.
+    pub predecessors: u32,
     /// The statements prepared with `PREPARE`, by name.
     pub prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
     /// The state for a client that speaks the wire protocol.
@@ -344,6 +346,7 @@ impl SessionState {
             schema,
             reports_found_rows: false,
             uuid_count: 0,
+            predecessors: 0,
             prepared: Rc::default(),
             attachment: None,
             pending: None,
@@ -366,6 +369,9 @@ impl SessionState {
     /// insert ID and warnings are included only with `with_diagnostics`, that is, if some program
     /// reads them.
     pub fn digest(&self, with_diagnostics: bool, digest: &mut Digest) {
+        if self.predecessors > 0 {
+            self.predecessors.hash(digest);
+        }
         if let Some(error) = &self.closed_error {
             digest.word(1);
             error.code.hash(digest);

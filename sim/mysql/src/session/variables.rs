@@ -327,7 +327,7 @@ fn value(store: &Store, session: SessionId, variable: &VariableDef, global: bool
         "version" => return Value::text(store.flavor.version()),
         "in_transaction" => return Value::Int(i64::from(state.in_transaction)),
         "last_insert_id" | "identity" => return Value::Int(state.last_insert_id),
-        "pseudo_thread_id" => return Value::Int(crate::exec::functions::connection_id(session)),
+        "pseudo_thread_id" => return Value::Int(store.connection_id(session)),
         "warning_count" => return Value::Int(state.diagnostics.len() as i64),
         "error_count" => {
             let errors = state.diagnostics.iter().filter(|d| d.level == "Error");

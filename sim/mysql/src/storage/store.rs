@@ -9,6 +9,7 @@ use rowlock_engine::deadlock::Deadlocks;
 use rowlock_engine::difference::Differences;
 use rowlock_engine::observation::{Observations, Observed};
 use rowlock_engine::preemption::Preemptor;
+use rowlock_engine::server_ids;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Renaming, Slot, World};
 use rowlock_model::schedule::SessionId;
@@ -182,6 +183,12 @@ impl Store {
             Object::Session(_, state) => state,
             other => wrong_object_kind(other),
         }
+    }
+
+    /// Returns the `CONNECTION_ID()` of a session.
+    pub(crate) fn connection_id(&self, id: SessionId) -> i64 {
+        let predecessors = self.session(id).predecessors;
+        server_ids::process_id(server_ids::INNODB_PROCESS, id, predecessors)
     }
 
     /// Returns the state of a session for modification.

@@ -17,7 +17,6 @@ use rowlock_sql_mysql_sqlite::{BoundScalar, bind_scalar};
 use crate::database::MySql;
 use crate::errors;
 use crate::exec::execute::UsedTables;
-use crate::exec::functions::connection_id;
 use crate::exec::handler::StatementInfo;
 use crate::lock::TableMode;
 use crate::lock::mdl::{MdlMode, MdlRequest, MdlWaitPolicy};
@@ -784,7 +783,7 @@ impl MySql {
         let victim = self
             .store
             .sessions()
-            .find(|s| id.as_int() == Some(connection_id(*s)));
+            .find(|s| id.as_int() == Some(self.store.connection_id(*s)));
         let victim = victim.filter(|s| self.store.session(*s).closed_error.is_none());
         let Some(victim) = victim else {
             let message = format!("Unknown thread id: {}", errors::display_value(id));

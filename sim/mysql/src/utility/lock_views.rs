@@ -12,7 +12,6 @@ use rowlock_model::{DbError, Isolation, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{VirtualTable, unqualified};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
-use crate::exec::functions::connection_id;
 use crate::flavor::Flavor;
 use crate::lock::mdl::kind_and_name;
 use crate::lock::{LockKind, RecordLock};
@@ -327,7 +326,7 @@ pub fn rows(
         "performance_schema.metadata_locks" => metadata_locks(store),
         "performance_schema.threads" => store
             .sessions()
-            .map(|s| vec![thread_id(s), Value::Int(connection_id(s))])
+            .map(|s| vec![thread_id(s), Value::Int(store.connection_id(s))])
             .collect(),
         "information_schema.innodb_trx" => transactions(store, reader),
         "information_schema.innodb_locks" => contended_locks(store, reader),
@@ -490,7 +489,7 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
                 Value::Null
             },
             number(store.weight(session)),
-            Value::Int(connection_id(session)),
+            Value::Int(store.connection_id(session)),
             query.clone().map_or(Value::Null, Value::Text),
             state,
             number(if waits { 1 } else { 0 }),
@@ -602,7 +601,7 @@ pub(crate) fn processes(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
             }
         };
         rows.push(vec![
-            Value::Int(connection_id(session)),
+            Value::Int(store.connection_id(session)),
             text("root"),
             text("localhost"),
             Value::Text(state.schema.clone()),

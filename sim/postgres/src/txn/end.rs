@@ -24,20 +24,13 @@ pub(crate) fn virtual_xid(session: SessionId) -> String {
 }
 
 impl Store {
-    /// Returns the process ID of a session, as reported by `pg_backend_pid()`. As on a server, the
-    /// IDs wrap around in the end, here after 4,000 connections with one session ID.
+    /// Returns the process ID of a session, as reported by `pg_backend_pid()`.
     pub(crate) fn pid(&self, session: SessionId) -> i64 {
         if session.0 >= self.session_count() {
             return pid(session);
         }
-        let range = server_ids::POSTGRES_LATER_PROCESS;
-        match self.session(session).predecessors {
-            0 => pid(session),
-            count => {
-                let number = i64::from(count) << u8::BITS | i64::from(session.0);
-                range.start + number % (range.end - range.start)
-            }
-        }
+        let predecessors = self.session(session).predecessors;
+        server_ids::process_id(server_ids::POSTGRES_PROCESS, session, predecessors)
     }
 
     /// Returns the session that has a process ID, even if it has been terminated.
