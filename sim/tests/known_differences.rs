@@ -36,13 +36,6 @@ const PARTITIONS: &str = "
     CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2);
     CREATE FUNCTION count_of(wanted int) RETURNS bigint LANGUAGE plpgsql
         AS 'BEGIN RETURN (SELECT count(*) FROM p WHERE k = wanted); END'";
-const ROW_TYPES: &str = "
-    CREATE FUNCTION by_rowtype() RETURNS int LANGUAGE plpgsql
-        AS 'DECLARE r team%ROWTYPE; BEGIN RETURN 1; END';
-    CREATE FUNCTION by_name() RETURNS int LANGUAGE plpgsql
-        AS 'DECLARE r team; BEGIN RETURN 1; END';
-    CREATE FUNCTION by_column() RETURNS int LANGUAGE plpgsql
-        AS 'DECLARE r team.n%TYPE; BEGIN RETURN 1; END'";
 const EXTENSIONS: &str = "
     CREATE EXTENSION cube;
     CREATE EXTENSION ltree;
@@ -117,11 +110,6 @@ const POSTGRES: &[Case] = &[
     ("", PARTITIONS, &["SELECT count_of(1)", "DROP TABLE p2"]),
     ("", PARTITIONS, &["SELECT count_of(1)", "CREATE INDEX ON p2 (k)"]),
     ("", PARTITIONS, &["SELECT count(*) FROM p WHERE k = 1", "TRUNCATE p2"]),
-    ("Row types in functions", ROW_TYPES, &["!SELECT by_rowtype()", "ALTER TABLE team ADD c int"]),
-    ("Row types in functions", ROW_TYPES, &["!SELECT by_name()", "TRUNCATE team"]),
-    ("", ROW_TYPES, &["SELECT by_column()", "TRUNCATE team"]),
-    ("", ROW_TYPES, &["SELECT by_rowtype()", "TRUNCATE job; CREATE INDEX ON team (n)"]),
-    ("", ROW_TYPES, &["SELECT by_rowtype() FROM team", "TRUNCATE team"]),
     ("Unchecked values", EXTENSIONS, &["!UPDATE team SET bounds = '1, 2'"]),
     ("Unchecked values", EXTENSIONS, &["!UPDATE team SET terms = 'b a'"]),
     ("Indexes with a key of unknown order", EXTENSIONS, &["!SELECT id FROM job WHERE state = 'new'"]),

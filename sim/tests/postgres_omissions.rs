@@ -19,6 +19,9 @@ const SETUP: &str = "
         DECLARE size bigint := pg_table_size('job');
         BEGIN IF size > 9000 THEN RETURN 'yes'; END IF; RETURN 'no'; END $$;
     CREATE FUNCTION n_of(j job) RETURNS bigint LANGUAGE plpgsql AS 'BEGIN RETURN j.n + 1; END';
+    CREATE FUNCTION by_rowtype() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job%ROWTYPE; BEGIN RETURN 1; END';
+    CREATE FUNCTION by_name() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job; BEGIN RETURN 1; END';
+    CREATE FUNCTION by_column() RETURNS int LANGUAGE plpgsql AS 'DECLARE n job.n%TYPE; BEGIN RETURN 1; END';
     CREATE FUNCTION first_n() RETURNS bigint LANGUAGE plpgsql
         AS 'DECLARE j record; BEGIN SELECT * INTO j FROM job; RETURN j.n + 1; END'";
 
@@ -124,6 +127,23 @@ fn a_cast_to_the_row_type_of_a_locked_table_is_unsupported() {
     assert_unsupported(&[REQUEST, MIGRATION], "row type");
     assert_holds(&[REQUEST, "UPDATE job SET n = 1"]);
     assert_holds(&["SELECT ROW(1, 2, 3)::job FROM job", MIGRATION]);
+}
+
+#[test]
+fn a_variable_with_the_row_type_of_a_locked_table_does_not_pass() {
+    const MIGRATION: &str = "BEGIN|ALTER TABLE job ALTER n SET DEFAULT 1|TRUNCATE log|COMMIT";
+    for request in [
+        "BEGIN|SELECT FROM log|SELECT by_rowtype()|COMMIT",
+        "BEGIN|SELECT FROM log|SELECT by_name()|COMMIT",
+    ] {
+        let found = check(&[request, MIGRATION]);
+        let is_incomplete = matches!(found.verdict, Verdict::Incomplete(_));
+        assert!(is_incomplete, "{request}: {found}");
+        assert!(found.verdict.to_string().contains("row type"), "{found}");
+        assert_holds(&[request, "UPDATE job SET n = 1"]);
+    }
+    assert_holds(&["SELECT by_rowtype() FROM job", MIGRATION]);
+    assert_holds(&["SELECT by_column()", MIGRATION]);
 }
 
 #[test]

@@ -14,7 +14,6 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &CONCURRENT_UNIQUE_INDEX,
     &GRANT_DURING_ALTER,
     &GENERIC_PLAN,
-    &ROW_TYPE_LOCK,
     &UNCHECKED_VALUES,
     &EXTENSION_INDEX_ORDER,
 ];
@@ -94,17 +93,6 @@ pub(crate) static GENERIC_PLAN: KnownDifference = KnownDifference {
         locks that partition in a conflicting mode without so locking its parent",
     note: "may lock every partition on a real server after running several times as a prepared \
         statement, and then conflict with the lock on another partition, which is not checked",
-    can_cause_false_alarm: false,
-};
-
-pub(crate) static ROW_TYPE_LOCK: KnownDifference = KnownDifference {
-    name: "Row types in functions",
-    description: "When a connection first uses the row type of a table, as for `%ROWTYPE`, the \
-        server briefly locks the table in `ACCESS SHARE` mode. The simulator takes no lock.",
-    condition: "it runs a PL/pgSQL block that declares a variable of such a type, it holds no lock \
-        on the table, and a process locks the table in `ACCESS EXCLUSIVE` mode",
-    note: "may wait or deadlock on a real server, where declaring a variable of a table's row type \
-        can wait for a schema change of that table, which is not checked; declare it as `record`",
     can_cause_false_alarm: false,
 };
 

@@ -3,7 +3,7 @@
 use rowlock_model::schedule::SessionId;
 
 use super::{LockMode, Tag, conflicts};
-use crate::difference::{GENERIC_PLAN, ROW_TYPE_LOCK};
+use crate::difference::GENERIC_PLAN;
 use crate::{RelId, Store};
 
 type Lock = (RelId, LockMode);
@@ -29,10 +29,6 @@ impl Store {
         if mode <= LockMode::ShareUpdateExclusive {
             return;
         }
-        if mode == LockMode::AccessExclusive {
-            self.differences
-                .record_cause(&ROW_TYPE_LOCK, u64::from(table.0));
-        }
         let (schema, _) = self.catalog_unrecorded().view(None);
         let partition = schema.tables.get(&table).filter(|t| t.partition.is_some());
         let Some(&parent) = partition.and_then(|table| table.parents.first()) else {
@@ -56,15 +52,5 @@ impl Store {
     pub(crate) fn record_generic_lock(&mut self, lock: Lock) {
         self.differences
             .record_if_caused(&GENERIC_PLAN, object(lock));
-    }
-
-    /// Records that the running statement declares a variable of the row type of `table`.
-    pub(crate) fn record_row_type_use(&mut self, session: SessionId, table: RelId) {
-        // Any lock on the table keeps out `ACCESS EXCLUSIVE`.
-        let held = self.held_modes(session, Tag::Relation(table));
-        if !conflicts(LockMode::AccessExclusive).intersects(held) {
-            self.differences
-                .record_if_caused(&ROW_TYPE_LOCK, u64::from(table.0));
-        }
     }
 }

@@ -135,16 +135,18 @@ impl Exec<'_> {
     }
 
     fn resolve_slot_type(&mut self, frame: &Frame<'_>, ty: &DeclaredAs) -> Result<SlotType, Stop> {
-        let row_of = |exec: &mut Self, name: &str| match exec.schema.resolve_relation(name) {
-            Some(Relation::Table(table)) => {
-                exec.store.record_row_type_use(exec.session, table.id);
-                Some(SlotType::Row(table.row_type_columns()))
-            }
-            _ => None,
+        let row_of = |exec: &mut Self, name: &str| -> Result<Option<SlotType>, Stop> {
+            let Some(Relation::Table(table)) = exec.schema.resolve_relation(name) else {
+                return Ok(None);
+            };
+            let shape = SlotType::Row(table.row_type_columns());
+            let id = table.id;
+            exec.check_row_type_variable(id)?;
+            Ok(Some(shape))
         };
         match ty {
             DeclaredAs::Record => Ok(SlotType::Record),
-            DeclaredAs::RowOf(name) => match row_of(self, name) {
+            DeclaredAs::RowOf(name) => match row_of(self, name)? {
                 Some(shape) => Ok(shape),
                 None => Err(super::errors::undefined_table(name).into()),
             },
@@ -182,7 +184,7 @@ impl Exec<'_> {
                 .into()),
             },
             DeclaredAs::Type(ty) => {
-                if let Some(shape) = row_of(self, &ty.to_string().to_ascii_lowercase()) {
+                if let Some(shape) = row_of(self, &ty.to_string().to_ascii_lowercase())? {
                     return Ok(shape);
                 }
                 Ok(SlotType::Value(variable_type(ty, &*self.schema)?))
