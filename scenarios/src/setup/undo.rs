@@ -4,6 +4,9 @@
 //! Their effect is always the same, however: one version creates an object and drops it again. A migration
 //! may do that with a temporary helper too, but it then uses the helper in between. The statements are
 //! not parsed, so a statement counts as a use if it may be one.
+//!
+//! An undo script that drops nothing is recognized if it has a heading such as `-- Down`, or if it replaces
+//! a function that the same version has defined and has not used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -72,12 +75,42 @@ struct Created {
     may_stand_in: bool,
 }
 
+/// The definition of a function or a procedure.
+struct Routine {
+    name: String,
+    /// The tokens from its name to the end of its parameters, which tell it from others with that name.
+    signature: Vec<Token>,
+    sql: String,
+}
+
+impl Routine {
+    fn defined_by(statement: &Statement<'_>) -> Option<Routine> {
+        let type_at = statement.find(1, &OBJECT_TYPES)?;
+        if !statement.is(0, &["create"]) || !statement.is(type_at, &["function", "procedure"]) {
+            return None;
+        }
+        let tokens = statement.tokens();
+        let name_at = skip_modifiers(statement, type_at + 1);
+        let parameters = statement.list(statement.name_end(name_at) + 1);
+        let end = parameters
+            .last()
+            .map_or(statement.name_end(name_at), |last| last.end);
+        Some(Routine {
+            name: statement.table_at(name_at)?.name,
+            signature: tokens.get(name_at..end)?.to_vec(),
+            sql: statement.text(name_at..tokens.len()).to_owned(),
+        })
+    }
+}
+
 /// What the statements so far of one version have done.
 #[derive(Default)]
 struct Version {
     created: Vec<Created>,
     /// The names in the definition of each function, procedure and view that this version has created.
     bodies: BTreeMap<String, BTreeSet<String>>,
+    /// The functions and procedures that this version has defined and cannot have used yet.
+    unused_routines: Vec<Routine>,
     /// Whether the file is the output of `mysqldump`, which has tables as placeholders for views.
     has_placeholders: bool,
 }
@@ -85,7 +118,7 @@ struct Version {
 /// Checks the `files` of one version, which run in this order.
 ///
 /// # Errors
-/// Fails if the files create an object, and drop it without having used it.
+/// Fails if the files seem to contain an undo script.
 pub(super) fn check(files: &[Source], dialect: Dialect) -> Result<(), LoadError> {
     let mut version = Version::default();
     for file in files {
@@ -99,40 +132,74 @@ pub(super) fn check(files: &[Source], dialect: Dialect) -> Result<(), LoadError>
             Dialect::Sqlite => psql_script::Translation::verbatim(&file.text),
         };
         let mut previous_end = 0;
-        let mut is_undo_section = false;
         for statement in Statement::batch(&sql.sql, dialect) {
             let bytes = statement.bytes(0..statement.tokens().len());
-            is_undo_section |=
+            let has_heading =
                 previous_end > 0 && has_undo_heading(&sql.sql[previous_end..bytes.start]);
             previous_end = bytes.end;
+            let replaced = version.replace_routine(&statement);
             let mut dropped = version.apply(&statement).into_iter();
-            if let Some(found) = dropped.find(|it| is_undo_section || !it.is_used) {
-                let line = file.position(sql.source_offset(bytes.start)).line;
-                let message = format!(
-                    "line {line} drops `{}`, which the same version has created, so this looks like an \
-                     undo script, and that must not run; move it into a file whose name ends in \
-                     `.down.sql`, or let your tool run the migrations with `rowlock run \
-                     --setup-command` or the key `setup_command`",
-                    found.object.name
-                );
-                return Err(LoadError::new(Path::new(&*file.path), message));
-            }
+            let evidence = if let Some(found) = dropped.find(|it| has_heading || !it.is_used) {
+                let name = found.object.name;
+                format!("drops `{name}`, which the same version has created")
+            } else if let Some(name) = replaced {
+                format!("replaces `{name}`, which the same version has defined")
+            } else if has_heading && !statement.is(0, &["rollback", "commit", "end"]) {
+                "follows a heading such as `-- Down`".to_owned()
+            } else {
+                continue;
+            };
+            let line = file.position(sql.source_offset(bytes.start)).line;
+            let message = format!(
+                "line {line} {evidence}, so this looks like an undo script, and that must not run; \
+                 move it into a file whose name ends in `.down.sql`, or let your tool run the \
+                 migrations with `rowlock run --setup-command` or the key `setup_command`"
+            );
+            return Err(LoadError::new(Path::new(&*file.path), message));
         }
     }
     Ok(())
 }
 
 /// Returns whether the comments between two statements have a heading such as `-- Down` or `-- UNDO script`.
-/// What the statements before it have used is then no helper.
+/// A heading does not count if the comments continue with SQL, because the undo script is then commented out.
 fn has_undo_heading(comments: &str) -> bool {
     let is_undo = |word: &String| UNDO_WORDS.contains(&word.as_str());
     let is_filler = |word: &String| ["migrate", "migration", "script"].contains(&word.as_str());
-    comments.lines().map(name_words).any(|words| {
+    let after_sql = comments.rsplit(';').next().unwrap_or_default();
+    after_sql.lines().map(name_words).any(|words| {
         words.iter().any(is_undo) && words.iter().all(|word| is_undo(word) || is_filler(word))
     })
 }
 
 impl Version {
+    /// Records which functions and procedures a statement defines or may use. Returns the name of an unused
+    /// one to which it gives another definition.
+    fn replace_routine(&mut self, statement: &Statement<'_>) -> Option<String> {
+        let defined = Routine::defined_by(statement);
+        match statement.keyword(0) {
+            Some(
+                "drop" | "comment" | "grant" | "revoke" | "begin" | "start" | "commit" | "set",
+            ) => {}
+            Some("create" | "alter") => {
+                let mut names = self.names(statement);
+                if let Some(routine) = &defined {
+                    names.remove(&routine.name);
+                }
+                self.unused_routines.retain(|it| !names.contains(&it.name));
+            }
+            // A write can run any function through a trigger.
+            _ => self.unused_routines.clear(),
+        }
+        let defined = defined?;
+        let mut unused = self.unused_routines.iter();
+        if unused.any(|it| it.signature == defined.signature && it.sql != defined.sql) {
+            return Some(defined.name);
+        }
+        self.unused_routines.push(defined);
+        None
+    }
+
     /// Records what a statement does. Returns those of this version's objects that it drops.
     fn apply(&mut self, statement: &Statement<'_>) -> Vec<Created> {
         match statement.keyword(0) {
@@ -479,6 +546,23 @@ mod tests {
             ALTER TABLE t ADD CONSTRAINT f FOREIGN KEY (a) REFERENCES u (a); ALTER TABLE t DROP FOREIGN KEY f => f
             CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW SET NEW.a = 1; DROP TRIGGER g => g",
         );
+    }
+
+    #[test]
+    fn an_undo_script_that_drops_nothing_is_recognized() {
+        assert_cases(
+            Dialect::Postgres,
+            "CREATE OR REPLACE FUNCTION f(a int) RETURNS int AS 'SELECT 2'; CREATE OR REPLACE FUNCTION f(a int) RETURNS int AS 'SELECT 1' => f
+            CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; DROP FUNCTION f; CREATE FUNCTION f() RETURNS bigint AS 'SELECT 1' => f
+            ALTER TABLE t ALTER a SET NOT NULL; /* Down */ ALTER TABLE t ALTER a DROP NOT NULL => -- Down
+            CREATE FUNCTION f(a int) RETURNS int AS 'SELECT 2'; CREATE FUNCTION f(a text) RETURNS int AS 'SELECT 1' =>
+            CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; UPDATE t SET a = 1; CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1' =>
+            CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; CREATE VIEW v AS SELECT f(); CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1' =>
+            BEGIN; UPDATE t SET a = 1; /* Rollback */ ROLLBACK =>",
+        );
+        let commented_out =
+            "CREATE TABLE t (a int);\n-- Undo:\n-- DROP TABLE t;\nCREATE TABLE u (a int);";
+        assert!(check(&[Source::new("1.sql", commented_out)], Dialect::Postgres).is_ok());
     }
 
     #[test]
