@@ -452,6 +452,14 @@ impl Execution<'_> {
             self.histories
                 .leave_out(Leftover::new(LeftoverKind::Assumed, clause));
         }
+        let may_hide_commits = step.accesses.has_unmarked_writes && is_exclusive.is_none();
+        if may_hide_commits && self.policy.needs_each_commit {
+            let reason = "a connection writes to its SQLite file without a journal and without \
+                          flushes, so Rowlock cannot tell where its transactions end; remove `PRAGMA \
+                          synchronous = OFF` for the check, and use the normal `locking_mode`";
+            self.histories
+                .leave_out(Leftover::new(LeftoverKind::Uncontrolled, reason));
+        }
     }
 
     /// Fills in `step.tables` with the tables that a process may have used in the step, and

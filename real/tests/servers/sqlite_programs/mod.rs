@@ -461,6 +461,13 @@ fn a_state_between_transactions_in_exclusive_mode_is_not_passed_over(journal: &s
     expect(journal, &keys, &[script], incomplete);
     let released = format!("{script} | PRAGMA locking_mode = NORMAL | UPDATE t SET n = -1");
     expect(journal, &keys, &[&released], incomplete);
+    let unmarked = format!("PRAGMA journal_mode = MEMORY | PRAGMA synchronous = OFF | {script}");
+    expect(
+        journal,
+        &keys,
+        &[&unmarked],
+        &["Incomplete", "locking_mode"],
+    );
     expect(journal, &keys.replace("never", "at_end"), &[script], HOLDS);
 }
 

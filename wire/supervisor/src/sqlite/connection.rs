@@ -97,6 +97,8 @@ pub(super) struct Connection {
     pub(super) is_committing: bool,
     /// Whether the connection has flushed the database file while it `is_committing`, which ends its transaction.
     pub(super) has_flushed: bool,
+    /// Whether the connection has begun a rollback journal on the disk since it last got the write lock.
+    pub(super) has_journal: bool,
     /// Whether the connection is to be stopped as soon as it no longer [blocks commits](Self::blocks_commits).
     pub(super) stops_after_end: bool,
     pub(super) attempts: Option<Attempts>,
@@ -200,6 +202,17 @@ impl Connection {
             && self.attempts.is_none_or(is_unfinished)
     }
 
+    /// Returns whether `request` ends writes that had neither a journal on the disk nor a flush. Without
+    /// those, no system call shows whether the writes belong to one transaction or to several.
+    pub(super) fn ends_unmarked_writes(&self, request: LockRequest) -> bool {
+        // The recovery after a crash writes without the reserved lock.
+        request.is(Mode::Shared, SHARED)
+            && self.is_committing
+            && self.locks.has(RESERVED)
+            && !self.has_journal
+            && !self.has_flushed
+    }
+
     /// Records a request that succeeds.
     pub(super) fn grant(
         &mut self,
@@ -220,6 +233,7 @@ impl Connection {
         if role == Role::Write {
             self.expected_marks = 0;
             self.has_written = false;
+            self.has_journal = false;
             self.is_in_wal_mode = request.locks == WAL_WRITE;
         }
         self.stops_before_end |= match role {

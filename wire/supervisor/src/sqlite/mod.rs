@@ -191,6 +191,9 @@ pub struct Accesses {
     pub has_write_locked: bool,
     /// Whether pages of the database have been written, or a transaction that has written some has ended.
     pub has_written: bool,
+    /// Whether a connection has committed with neither a journal on the disk nor a flush. With
+    /// `locking_mode = EXCLUSIVE`, several such transactions look like one.
+    pub has_unmarked_writes: bool,
     /// Whether the order of these operations relative to another connection's read-only transaction
     /// can matter. That is so if the holder of the write lock has changed, if a connection has
     /// tried to lock out readers, or if a program has slept while it held a lock that blocks

@@ -320,9 +320,12 @@ impl LockScheduler {
 
     /// Notes that a program writes the header of a new rollback journal, and so begins a transaction that writes.
     pub(crate) fn begin_journal(&mut self, program: usize) {
-        let mut connections = self.connections.iter();
-        self.file_use.has_kept_write_lock |=
-            connections.any(|connection| connection.program == program && connection.is_committing);
+        for connection in &mut self.connections {
+            if connection.program == program {
+                self.file_use.has_kept_write_lock |= connection.is_committing;
+                connection.has_journal |= connection.is_writing();
+            }
+        }
     }
 
     /// Notes that a program flushes the database file to the disk.
@@ -662,6 +665,7 @@ impl LockScheduler {
         }
         self.accesses.has_begun |= role == Role::Begin;
         self.accesses.has_write_locked |= role == Role::Write;
+        self.accesses.has_unmarked_writes |= connection.ends_unmarked_writes(request);
         connection.grant(request, header, level);
         if connection.stops_after_end && !connection.blocks_commits() {
             // The thread repeats its request when it proceeds, which then has no effect.

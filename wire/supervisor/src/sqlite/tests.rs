@@ -278,6 +278,24 @@ fn a_write_without_a_lock_is_noted() {
 }
 
 #[test]
+fn a_commit_without_a_journal_and_without_a_flush_is_noted() {
+    let is_noted = |before: fn(&mut LockScheduler, usize), after: fn(&mut LockScheduler, usize)| {
+        let mut programs = Programs::new(StopLevel::Transactions);
+        programs.begin(0);
+        programs.grant(0, &[(Mode::Exclusive, RESERVED)]);
+        before(&mut programs.scheduler, 0);
+        programs.grant(0, &[(Mode::Exclusive, PENDING), (Mode::Exclusive, SHARED)]);
+        programs.call(0, Operation::Write(Part::Database));
+        after(&mut programs.scheduler, 0);
+        programs.grant(0, &[(Mode::Shared, SHARED)]);
+        programs.scheduler.take_accesses().has_unmarked_writes
+    };
+    assert!(is_noted(|_, _| {}, |_, _| {}));
+    assert!(!is_noted(LockScheduler::begin_journal, |_, _| {}));
+    assert!(!is_noted(|_, _| {}, LockScheduler::flush));
+}
+
+#[test]
 fn a_lock_that_outlasts_a_commit_is_noted() {
     let is_noted = |rest: fn(&mut Programs)| {
         let mut programs = Programs::new(StopLevel::Transactions);
