@@ -84,6 +84,27 @@ fn a_review_hides_no_violation() {
 }
 
 #[test]
+fn no_run_is_compared_if_a_serial_order_was_cut_off_while_it_wrote() {
+    let has_outcomes = |work: &'static str| {
+        let repeat = move |mut worker: Worker| async move {
+            let mut session = worker.session();
+            while session.execute(work, &[]).await?.affected > 0 {}
+            Ok::<(), DbError>(())
+        };
+        let stop = |mut worker: Worker| async move {
+            let mut session = worker.session();
+            session.execute("DELETE FROM job", &[]).await.map(drop)
+        };
+        let explorer = Explorer::new(Postgres::new(0)).setup(SETUP);
+        let explorer = explorer.process("repeat", repeat).process("stop", stop);
+        let outcomes = explorer.serial_outcomes().expect("the processes start");
+        outcomes.runs.is_some()
+    };
+    assert!(has_outcomes("SELECT n FROM job"));
+    assert!(!has_outcomes("UPDATE job SET n = n + 1"));
+}
+
+#[test]
 fn a_process_that_drops_its_write_in_silence_is_for_review() {
     let guarded = |mut worker: Worker| async move {
         let mut session = worker.session();

@@ -158,6 +158,8 @@ pub(crate) struct SerialRecord {
     /// The index of the process that did not finish, presumably because it waited for one that
     /// comes later in the order. The run stops there.
     pub(crate) waiter: Option<usize>,
+    /// Whether the `waiter` was still committing writes, and so may have needed only more time.
+    pub(crate) was_waiter_writing: bool,
     /// The groups of the processes that failed, each with an explanation.
     pub(crate) failures: Vec<(Arc<str>, String)>,
     pub(crate) errors: Errors,

@@ -30,6 +30,9 @@ const BRIEF_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// process that comes later in the order, and so never to finish.
 const MAX_SLEEPS: u32 = 200;
 
+/// The number of transactions from which a process that has not finished counts as being in a loop.
+const MIN_LOOP_COMMITS: usize = 50;
+
 impl Execution<'_> {
     /// Runs the processes one after another. `watch` is present if they are application servers
     /// that keep running between runs, and checks that they have kept no state in memory.
@@ -69,6 +72,7 @@ impl Execution<'_> {
             }
             if !has_ended {
                 record.waiter = Some(turn.process);
+                record.was_waiter_writing = self.keeps_writing(turn.process);
                 break;
             }
             let prefix = &plan.order[..=position];
@@ -83,6 +87,14 @@ impl Execution<'_> {
         }
         record.errors = std::mem::take(&mut self.activity.errors);
         Ok(record)
+    }
+
+    /// Returns whether a process has committed many transactions, and has written in the later half of
+    /// them. A process that only polls for the work of another does not write.
+    fn keeps_writing(&self, process: usize) -> bool {
+        let committed = self.commits().into_iter().flat_map(|log| &log.committed);
+        let own = Vec::from_iter(committed.filter(|it| it.process == process));
+        own.len() >= MIN_LOOP_COMMITS && own[own.len() / 2..].iter().any(|it| it.has_written)
     }
 
     /// Explains the failure of a process in a serial run, if it has failed.

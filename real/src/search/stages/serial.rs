@@ -49,6 +49,9 @@ pub(crate) struct SerialRuns {
     known: Vec<(Vec<Turn>, Vec<KnownTurn>)>,
     /// The label of a process that has not ended in some order.
     waiter: Option<Arc<str>>,
+    /// The label of such a process that was still committing writes, so that a correct outcome may be
+    /// missing.
+    unfinished_writer: Option<Arc<str>>,
     /// The groups of identical processes in which some process has failed in every serial order
     /// that finished, each with an explanation of the failure.
     failing: Vec<(Arc<str>, String)>,
@@ -84,6 +87,13 @@ pub(crate) fn run_serial_orders(
         serial.add(runner, case, order, &expected)?;
     }
     if let Some(first) = serial.orders.first() {
+        if let Some(label) = &serial.unfinished_writer {
+            return Err(Halt::Limit(format!(
+                "{label} keeps writing for too long in one order of the processes, so that order \
+                 has no outcome to compare with; shorten its loop, or check a property of your own \
+                 instead of `no race`"
+            )));
+        }
         let mut others =
             BTreeSet::from_iter(serial.orders.iter().map(|order| turn_names(case, order)));
         others.remove(&turn_names(case, first));
@@ -219,6 +229,9 @@ impl SerialRuns {
             .extend(first.map(|turn| (turn, record.first_statements)));
         if let Some(process) = record.waiter {
             self.waiter = Some(Arc::clone(&case.processes[process].label));
+            if record.was_waiter_writing {
+                self.unfinished_writer.clone_from(&self.waiter);
+            }
             return Ok(());
         }
         if !expected.is_empty() && record.omitted_write.is_none() {

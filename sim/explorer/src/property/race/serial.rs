@@ -93,6 +93,9 @@ pub(super) struct SerialRuns {
     /// The name of a process that kept taking steps although all other processes had finished. It
     /// cannot have been waiting for one of them, so it is probably in an endless loop.
     pub(super) looping: Option<Arc<str>>,
+    /// The name of a process that was still committing writes when it reached its limit on steps. It
+    /// may have needed only more steps, so the outcome of its order may be missing.
+    unfinished_writer: Option<Arc<str>>,
     /// The reason why some serial runs could not be made, if there is one.
     gap: Option<String>,
 }
@@ -148,7 +151,14 @@ impl SerialRuns {
     pub(super) fn into_complete(self) -> Result<(Vec<SerialRun>, Vec<Step>), VacuousReason> {
         match (self.gap, self.first) {
             (Some(gap), _) => Err(VacuousReason::NotExercised(gap)),
-            (None, Some(first)) => Ok((self.runs, first)),
+            (None, Some(first)) => match self.unfinished_writer {
+                Some(name) => Err(VacuousReason::NotExercised(format!(
+                    "`{name}` keeps writing for too long in one order of the processes, so that \
+                     order has no outcome to compare with; shorten its loop, or check a property \
+                     of your own instead"
+                ))),
+                None => Ok((self.runs, first)),
+            },
             (None, None) => {
                 let name = self.endless.unwrap_or_default();
                 Err(VacuousReason::NoSerialEnd(name.to_string()))
@@ -254,8 +264,12 @@ impl SerialRuns {
         } else {
             STEPS_MAX.1
         };
+        let mut writes_halfway = None;
         while turn.steps < steps_max {
             turn.steps += 1;
+            if turn.steps > steps_max / 2 && writes_halfway.is_none() {
+                writes_halfway = Some(global.write_count());
+            }
             if let Some(choice) = next.take() {
                 self.take(global, &mut turn, choice)?;
             }
@@ -292,8 +306,13 @@ impl SerialRuns {
         }
         // The process has not finished. Either it waits for a process that comes later in this
         // order, or it never exits.
+        let is_writing = writes_halfway.is_some_and(|writes| global.write_count() > writes);
         let name = &global.config.actors[process].name;
         self.endless.get_or_insert_with(|| Arc::clone(name));
+        if is_writing && turn.steps >= steps_max {
+            self.unfinished_writer
+                .get_or_insert_with(|| Arc::clone(name));
+        }
         let processes = global.state.processes.iter();
         let is_last = processes
             .filter(|process| process.phase == Phase::Running)
