@@ -96,7 +96,7 @@ impl ErrorClass {
             // view was created.
             1020 => ErrorClass::Serialization,
             // MariaDB reports 1467 for a deadlock in the wait for an `AUTO_INCREMENT` value. A timeout
-            // of that wait has the same number, so only a simulator can tell the two apart.
+            // of that wait has the same number, so the error alone does not tell the two apart.
             1213 | 1467 | 3058 => ErrorClass::Deadlock,
             1205 | 3572 => ErrorClass::Contention,
             1062 | 1586 => ErrorClass::Unique,
