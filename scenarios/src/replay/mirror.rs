@@ -54,7 +54,7 @@ pub struct Difference {
 ///
 /// # Errors
 /// Fails if either harness fails or cannot execute the schedule. Returns [`ReplayError::OtherOrder`]
-/// if no branch matches, but there are too many to try them all.
+/// if nothing matches, but there are too many branches or combinations of plans to try them all.
 pub fn mirror(
     left: &mut dyn Harness,
     right: &mut dyn Harness,

@@ -67,6 +67,7 @@ pub fn replay_with_any_plans(
         };
         Ok((run, matched))
     })
+    .map(|(run, _)| run)
 }
 
 /// Repeats a run of a schedule file that has diverged on a PostgreSQL server, each time with sessions
@@ -109,7 +110,7 @@ pub(super) fn find_matching_plans(
     let mut forced = live.plans.clone();
     forced.retain(|plan| !live.unforced_plans.contains(plan));
     let mut truncated = false;
-    let best = search(simulated, forced, |harness, plans| {
+    let (best, has_untried_plans) = search(simulated, forced, |harness, plans| {
         let found = find_branch_with_plans(harness, script, plans, live, true)?;
         truncated |= found.truncated;
         let matched = match &found.difference {
@@ -118,19 +119,26 @@ pub(super) fn find_matching_plans(
         };
         Ok((found, matched))
     })?;
+    if has_untried_plans && best.difference.is_some() {
+        return Err(ReplayError::OtherOrder(format!(
+            "the server's result matches none of the first {MAX_COMBINATIONS} combinations of query \
+             plans, and the others were not tried"
+        )));
+    }
     BranchMatch { truncated, ..best }.conclusive()
 }
 
 /// Calls `attempt` with combinations of plans, starting from `initial`, and returns the result that
-/// matched the longest.
+/// matched the longest. Also returns whether [`MAX_COMBINATIONS`] has kept a combination from being tried.
 fn search<T>(
     harness: &mut dyn Harness,
     initial: Vec<PlanChoice>,
     mut attempt: impl FnMut(&mut dyn Harness, &[PlanChoice]) -> Result<(T, Matched), ReplayError>,
-) -> Result<T, ReplayError> {
+) -> Result<(T, bool), ReplayError> {
     let mut best = attempt(harness, &initial);
     let mut longest = best.as_ref().map_or(Matched::Nothing, |(_, m)| *m);
     let mut tried = BTreeSet::from([initial.clone()]);
+    let mut has_untried_plans = false;
     // The combinations to vary, each with the alternatives that its run reported.
     let mut frontier = vec![(longest, initial, alternative_plans(harness))];
     while longest != Matched::Everything {
@@ -143,7 +151,11 @@ fn search<T>(
             varied.retain(|plan| plan.sql() != alternative.sql());
             varied.push(alternative);
             varied.sort();
-            if tried.len() >= MAX_COMBINATIONS || !tried.insert(varied.clone()) {
+            if tried.len() >= MAX_COMBINATIONS {
+                has_untried_plans |= !tried.contains(&varied);
+                continue;
+            }
+            if !tried.insert(varied.clone()) {
                 continue;
             }
             let Ok((found, matched)) = attempt(harness, &varied) else {
@@ -163,7 +175,7 @@ fn search<T>(
             }
         }
     }
-    best.map(|(found, _)| found)
+    best.map(|(found, _)| (found, has_untried_plans))
 }
 
 fn alternative_plans(harness: &mut dyn Harness) -> Vec<PlanChoice> {
