@@ -166,8 +166,9 @@ pub(super) fn check(files: &[Source], dialect: Dialect) -> Result<(), LoadError>
 fn has_undo_heading(comments: &str) -> bool {
     let is_undo = |word: &String| UNDO_WORDS.contains(&word.as_str());
     let is_filler = |word: &String| ["migrate", "migration", "script"].contains(&word.as_str());
-    let after_sql = comments.rsplit(';').next().unwrap_or_default();
-    after_sql.lines().map(name_words).any(|words| {
+    let is_sql = |line: &str| line.trim_end().ends_with(';');
+    let after_sql = comments.lines().rev().take_while(|line| !is_sql(line));
+    after_sql.map(name_words).any(|words| {
         words.iter().any(is_undo) && words.iter().all(|word| is_undo(word) || is_filler(word))
     })
 }
