@@ -5,6 +5,7 @@
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
 //! * `monotonic` keeps the monotonic clock in shared memory, and `vdso` makes a program read it there.
+//! * `busy_wait` pauses a thread that keeps polling, so that the timers of other threads can expire.
 //! * `injection` makes a program execute system calls for the supervisor.
 //! * `template` freezes a program that has started, and makes copies of it.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
@@ -29,6 +30,7 @@
 //!    declare it in `arch/calls.rs`.
 
 mod arch;
+mod busy_wait;
 mod copies;
 mod elf;
 mod events;

@@ -27,6 +27,9 @@ pub(super) const BOOT: Duration = Duration::from_secs(100_000);
 /// can speed up the clock.
 const READINGS_WITHOUT_STOP: u64 = 1_024;
 
+/// The number of consecutive readings by system calls after which a thread is taken to busy-wait.
+pub(super) const BUSY_STREAK: u32 = 20_000;
+
 // The words of the clock page, whose positions `arch::CLOCK_ROUTINE` relies on.
 
 /// The time in nanoseconds. Each reading adds one.
@@ -123,7 +126,7 @@ impl MonotonicClock {
     pub(super) fn tick(&self, streak: u32) {
         let nanos = match streak {
             0..64 => 1,
-            64..20_000 => 20,
+            64..BUSY_STREAK => 20,
             _ => 100_000,
         };
         self.words()[NANOS].fetch_add(nanos, SeqCst);

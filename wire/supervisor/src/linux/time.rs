@@ -109,6 +109,25 @@ pub(super) struct Wait {
     /// Whether [`Supervisor::hold_waits`](super::Supervisor::hold_waits) has suspended the timeout
     /// of this wait, so that only an event such as input can end it.
     is_held: bool,
+    /// Whether the program has not asked for this wait, and makes its own call afterward.
+    pub(super) is_pause: bool,
+}
+
+impl Wait {
+    /// Returns a [pause](super::busy_wait) in a busy wait.
+    pub(super) fn pause_until(deadline: Duration) -> Wait {
+        Wait {
+            deadline,
+            timeout: Timeout::Timespec(2),
+            errno: 0,
+            is_absolute: true,
+            is_in_millis: false,
+            remainder: None,
+            has_expired: false,
+            is_held: false,
+            is_pause: true,
+        }
+    }
 }
 
 /// Something that has a deadline.
@@ -337,6 +356,7 @@ impl State {
             remainder: None,
             has_expired: false,
             is_held: false,
+            is_pause: false,
         };
         Ok(Answer::Change(endless, OnExit::EndWait(wait)))
     }

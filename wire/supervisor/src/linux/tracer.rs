@@ -20,6 +20,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
 use super::arch::{Registers, calls};
+use super::busy_wait::BusyWait;
 use super::events::Events;
 use super::files::{self, FileLog};
 use super::go_stacks::GoStacks;
@@ -153,6 +154,7 @@ pub(super) struct Thread {
     /// The number of clock readings that the thread has made with no other intercepted system call
     /// in between. A high number means that it is busy-waiting.
     pub(super) clock_streak: u32,
+    pub(super) busy_wait: BusyWait,
     /// The pipe that the thread has most recently opened in place of a timerfd. It is kept here so
     /// that its path exists while the thread opens it.
     pub(super) timer_pipe: Option<OfferedFile>,
@@ -346,6 +348,7 @@ impl State {
             pending: None,
             interrupted: None,
             clock_streak: 0,
+            busy_wait: BusyWait::default(),
             timer_pipe: None,
             scratch: None,
             clock_page: None,
@@ -535,6 +538,10 @@ impl State {
     }
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
+        // This comes first, because a pause must not end the streak of clock readings.
+        if let Some(pause) = self.watch_busy_wait(call) {
+            return Ok(pause);
+        }
         let thread = self.thread(call.tid);
         let streak = std::mem::take(&mut thread.clock_streak);
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
@@ -613,6 +620,7 @@ impl State {
             registers.write()
         };
         let result = match on_exit {
+            OnExit::EndWait(wait) if wait.is_pause => return repeat(),
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
             OnExit::ReplaceSuccess(_) | OnExit::EndScratch if result < 0 => result,
