@@ -28,3 +28,9 @@ test("an event loop that polls does not freeze a sleeping thread", supervised, a
     new (require("node:worker_threads").Worker)(sleeper, { eval: true, workerData: flags });
     while (!Atomics.load(flags, 0)) await new Promise(setImmediate);`);
 });
+
+test("V8 need not sleep to measure the speed of the processor", supervised, async () => {
+  await assertHoldsAfter(`
+    const text = require("node:fs").readFileSync("/sys/devices/system/cpu/cpu0/tsc_freq_khz", "utf8");
+    require("node:assert").equal(Number(text), 2_000_000);`);
+});

@@ -11,6 +11,7 @@
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which of those threads are still asleep.
 //! * `go_stacks` records the stacks from which a Go program writes to its sockets.
+//! * `frequency` keeps Node.js from sleeping in order to measure the speed of the processor.
 //! * `events` stops a thread before it writes an event, and can make that write fail.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
@@ -36,6 +37,7 @@ mod elf;
 mod events;
 mod files;
 mod filter;
+mod frequency;
 mod go_stacks;
 mod identity;
 mod injection;

@@ -11,8 +11,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use nix::libc;
-use nix::sys::memfd::{MFdFlags, memfd_create};
-use tempfile::NamedTempFile;
 
 use super::errno;
 use super::injection::Injector;
@@ -63,23 +61,16 @@ pub(super) fn is_page(path: &Path, view: &View) -> bool {
 }
 
 impl Page {
-    /// Creates a page with the values of `initial`, in `directory` if that is given.
-    fn create(directory: Option<&Path>, initial: &[AtomicU64; WORDS]) -> io::Result<Page> {
-        let (mut file, name) = match directory {
-            Some(directory) => {
-                let (file, name) =
-                    NamedTempFile::with_prefix_in(NAME_PREFIX, directory)?.into_parts();
-                (file, Some(name))
-            }
-            None => (memfd_create(c"clock", MFdFlags::MFD_CLOEXEC)?.into(), None),
-        };
+    /// Creates a page with the values of `initial`, for a program in `view`.
+    fn create(view: Option<&View>, initial: &[AtomicU64; WORDS]) -> io::Result<Page> {
+        let (mut file, offered) = OfferedFile::create(view, NAME_PREFIX)?;
         let bytes = initial
             .each_ref()
             .map(|word| word.load(SeqCst).to_ne_bytes());
         file.write_all(bytes.as_flattened())?;
         Ok(Page {
             words: SharedWords::map(&file)?,
-            file: name.map_or(OfferedFile::Unnamed(file.into()), OfferedFile::Named),
+            file: offered,
         })
     }
 }
@@ -155,7 +146,7 @@ impl MonotonicClock {
         match self {
             MonotonicClock::Shared(page) => Ok(page.file.path()),
             MonotonicClock::Private(words) => {
-                let page = Page::create(view.and_then(View::own_directory), words)?;
+                let page = Page::create(view, words)?;
                 let path = page.file.path();
                 *self = MonotonicClock::Shared(page);
                 Ok(path)

@@ -12,11 +12,14 @@ use nix::unistd::Pid;
 
 use super::elf::{self, MAGIC, number};
 
+/// A function of the native interface of Node.js, which Deno and Bun have too.
+const NODE_INTERFACE: &str = "napi_create_object";
+
 /// A function of the native interface that each runtime exports: the JVM; Node.js, Deno and Bun; .NET;
 /// and Erlang.
 const INTERFACES: [&str; 4] = [
     "JNI_CreateJavaVM",
-    "napi_create_object",
+    NODE_INTERFACE,
     "coreclr_initialize",
     "enif_alloc",
 ];
@@ -30,12 +33,21 @@ const SHT_GNU_HASH: u64 = 0x6fff_fff6;
 /// Returns whether a process has loaded a runtime that runs threads of its own beside those of the
 /// application.
 pub(super) fn has_managed_runtime(process: Pid) -> bool {
+    has_loaded(process, contains_runtime)
+}
+
+/// Returns whether a process has loaded Node.js, Deno or Bun.
+pub(super) fn has_node_interface(process: Pid) -> bool {
+    has_loaded(process, |file| exports_any(file, &[NODE_INTERFACE]))
+}
+
+/// Returns whether a process has loaded code from a file that satisfies `predicate`.
+fn has_loaded(process: Pid, predicate: impl Fn(&File) -> io::Result<bool>) -> bool {
     let maps = fs::read_to_string(format!("/proc/{process}/maps")).unwrap_or_default();
     let mut paths = maps.lines().filter_map(path_of_code);
     paths.any(|path| {
         let file = File::open(format!("/proc/{process}/root{path}"));
-        file.and_then(|file| contains_runtime(&file))
-            .unwrap_or(false)
+        file.and_then(|file| predicate(&file)).unwrap_or(false)
     })
 }
 
@@ -65,15 +77,19 @@ fn read_sections(file: &File) -> io::Result<(Vec<elf::Section>, usize)> {
 }
 
 fn contains_runtime(file: &File) -> io::Result<bool> {
+    Ok(exports_any(file, &INTERFACES)? || contains_go(file)?)
+}
+
+fn exports_any(file: &File, symbols: &[&str]) -> io::Result<bool> {
     let (sections, _) = read_sections(file)?;
     for hash_table in sections.iter().filter(|s| s.kind == SHT_GNU_HASH) {
-        for symbol in INTERFACES {
+        for symbol in symbols {
             if exports(file, hash_table.offset, symbol)? {
                 return Ok(true);
             }
         }
     }
-    contains_go(file)
+    Ok(false)
 }
 
 /// Returns whether an executable or a library contains Go's runtime.

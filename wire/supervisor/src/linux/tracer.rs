@@ -167,6 +167,9 @@ pub(super) struct Thread {
     /// Whether this thread has loaded Python, and the supervisor is to [watch](Config::watches_interpreters) for its
     /// shutdown. A forked child is not watched, because it has copies of connections that its parent may still close.
     pub(super) is_interpreter: bool,
+    /// Whether this thread has created the second thread of Node.js, and has yet to make its process stop at
+    /// `open`, which the module [`frequency`](super::frequency) needs.
+    pub(super) needs_open_filter: bool,
     pub(super) scheduling: Scheduling,
 }
 
@@ -180,6 +183,8 @@ pub(super) struct State {
     pub(super) processes: Vec<Pid>,
     /// The inode numbers of the pipes that the program has been given in place of timerfds.
     pub(super) timer_pipes: BTreeSet<u64>,
+    /// The file that the program has been given with the [frequency](super::frequency) of the processor.
+    pub(super) frequency_file: Option<OfferedFile>,
     pub(super) usage: Usage,
     pub(super) files: FileLog,
     pub(super) go_stacks: GoStacks,
@@ -273,6 +278,7 @@ impl State {
             threads: BTreeMap::new(),
             processes: Vec::new(),
             timer_pipes: BTreeSet::new(),
+            frequency_file: None,
             usage: Usage::default(),
             files: FileLog::default(),
             go_stacks: GoStacks::default(),
@@ -353,6 +359,7 @@ impl State {
             scratch: None,
             clock_page: None,
             is_interpreter: false,
+            needs_open_filter: false,
             scheduling: Scheduling::Free,
         };
         self.threads.insert(tid, thread);
@@ -551,6 +558,9 @@ impl State {
             return Ok(answer);
         }
         if let Some(answer) = self.watch_events(call)? {
+            return Ok(answer);
+        }
+        if let Some(answer) = self.offer_frequency(call)? {
             return Ok(answer);
         }
         let redirected = match self.redirect(call)? {

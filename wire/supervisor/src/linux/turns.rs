@@ -21,7 +21,7 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use super::arch::Registers;
-use super::runtimes::has_managed_runtime;
+use super::runtimes::{has_managed_runtime, has_node_interface};
 use super::sleepers::Sleepers;
 use super::time::Timer;
 use super::tracer::{Call, OnExit, State, Thread};
@@ -86,7 +86,10 @@ impl State {
             return;
         }
         let scheduling = match self.threads[&creator].scheduling {
-            Scheduling::Free if has_managed_runtime(creator) => Scheduling::Managed,
+            Scheduling::Free if has_managed_runtime(creator) => {
+                self.thread(creator).needs_open_filter = has_node_interface(creator);
+                Scheduling::Managed
+            }
             Scheduling::Managed => Scheduling::Managed,
             Scheduling::Free | Scheduling::Resumed | Scheduling::Held(_) | Scheduling::Alone => {
                 Scheduling::Resumed

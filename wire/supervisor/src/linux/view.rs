@@ -11,7 +11,8 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use landlock::{ABI, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, path_beneath_rules};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use tempfile::TempPath;
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use tempfile::{NamedTempFile, TempPath};
 
 use super::copies::Copies;
 use super::journal::{Journal, Modification};
@@ -158,6 +159,17 @@ pub(super) enum OfferedFile {
 }
 
 impl OfferedFile {
+    /// Creates an empty file for a program in `view`, and opens it for reading and writing. `prefix` is
+    /// the start of its name.
+    pub(super) fn create(view: Option<&View>, prefix: &str) -> io::Result<(File, OfferedFile)> {
+        if let Some(directory) = view.and_then(View::own_directory) {
+            let (file, name) = NamedTempFile::with_prefix_in(prefix, directory)?.into_parts();
+            return Ok((file, OfferedFile::Named(name)));
+        }
+        let file = memfd_create(prefix, MFdFlags::MFD_CLOEXEC)?;
+        Ok((file.try_clone()?.into(), OfferedFile::Unnamed(file)))
+    }
+
     pub(super) fn path(&self) -> PathBuf {
         match self {
             OfferedFile::Named(path) => path.to_path_buf(),
