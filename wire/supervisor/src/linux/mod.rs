@@ -5,11 +5,13 @@
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
 //! * `monotonic` keeps the monotonic clock in shared memory, and `vdso` makes a program read it there.
+//! * `busy_wait` pauses a thread that keeps polling, so that the timers of other threads can expire.
 //! * `injection` makes a program execute system calls for the supervisor.
 //! * `template` freezes a program that has started, and makes copies of it.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which of those threads are still asleep.
 //! * `go_stacks` records the stacks from which a Go program writes to its sockets.
+//! * `frequency` keeps Node.js from sleeping in order to measure the speed of the processor.
 //! * `events` stops a thread before it writes an event, and can make that write fail.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
@@ -29,11 +31,13 @@
 //!    declare it in `arch/calls.rs`.
 
 mod arch;
+mod busy_wait;
 mod copies;
 mod elf;
 mod events;
 mod files;
 mod filter;
+mod frequency;
 mod go_stacks;
 mod identity;
 mod injection;

@@ -11,8 +11,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use nix::libc;
-use nix::sys::memfd::{MFdFlags, memfd_create};
-use tempfile::NamedTempFile;
 
 use super::errno;
 use super::injection::Injector;
@@ -26,6 +24,9 @@ pub(super) const BOOT: Duration = Duration::from_secs(100_000);
 /// calls. Further readings are system calls themselves, so that the supervisor sees a busy wait and
 /// can speed up the clock.
 const READINGS_WITHOUT_STOP: u64 = 1_024;
+
+/// The number of consecutive readings by system calls after which a thread is taken to busy-wait.
+pub(super) const BUSY_STREAK: u32 = 20_000;
 
 // The words of the clock page, whose positions `arch::CLOCK_ROUTINE` relies on.
 
@@ -60,23 +61,16 @@ pub(super) fn is_page(path: &Path, view: &View) -> bool {
 }
 
 impl Page {
-    /// Creates a page with the values of `initial`, in `directory` if that is given.
-    fn create(directory: Option<&Path>, initial: &[AtomicU64; WORDS]) -> io::Result<Page> {
-        let (mut file, name) = match directory {
-            Some(directory) => {
-                let (file, name) =
-                    NamedTempFile::with_prefix_in(NAME_PREFIX, directory)?.into_parts();
-                (file, Some(name))
-            }
-            None => (memfd_create(c"clock", MFdFlags::MFD_CLOEXEC)?.into(), None),
-        };
+    /// Creates a page with the values of `initial`, for a program in `view`.
+    fn create(view: Option<&View>, initial: &[AtomicU64; WORDS]) -> io::Result<Page> {
+        let (mut file, offered) = OfferedFile::create(view, NAME_PREFIX)?;
         let bytes = initial
             .each_ref()
             .map(|word| word.load(SeqCst).to_ne_bytes());
         file.write_all(bytes.as_flattened())?;
         Ok(Page {
             words: SharedWords::map(&file)?,
-            file: name.map_or(OfferedFile::Unnamed(file.into()), OfferedFile::Named),
+            file: offered,
         })
     }
 }
@@ -123,7 +117,7 @@ impl MonotonicClock {
     pub(super) fn tick(&self, streak: u32) {
         let nanos = match streak {
             0..64 => 1,
-            64..20_000 => 20,
+            64..BUSY_STREAK => 20,
             _ => 100_000,
         };
         self.words()[NANOS].fetch_add(nanos, SeqCst);
@@ -152,7 +146,7 @@ impl MonotonicClock {
         match self {
             MonotonicClock::Shared(page) => Ok(page.file.path()),
             MonotonicClock::Private(words) => {
-                let page = Page::create(view.and_then(View::own_directory), words)?;
+                let page = Page::create(view, words)?;
                 let path = page.file.path();
                 *self = MonotonicClock::Shared(page);
                 Ok(path)

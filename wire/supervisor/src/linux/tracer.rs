@@ -20,6 +20,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
 use super::arch::{Registers, calls};
+use super::busy_wait::BusyWait;
 use super::events::Events;
 use super::files::{self, FileLog};
 use super::go_stacks::GoStacks;
@@ -153,6 +154,7 @@ pub(super) struct Thread {
     /// The number of clock readings that the thread has made with no other intercepted system call
     /// in between. A high number means that it is busy-waiting.
     pub(super) clock_streak: u32,
+    pub(super) busy_wait: BusyWait,
     /// The pipe that the thread has most recently opened in place of a timerfd. It is kept here so
     /// that its path exists while the thread opens it.
     pub(super) timer_pipe: Option<OfferedFile>,
@@ -165,6 +167,9 @@ pub(super) struct Thread {
     /// Whether this thread has loaded Python, and the supervisor is to [watch](Config::watches_interpreters) for its
     /// shutdown. A forked child is not watched, because it has copies of connections that its parent may still close.
     pub(super) is_interpreter: bool,
+    /// Whether this thread has created the second thread of Node.js, and has yet to make its process stop at
+    /// `open`, which the module [`frequency`](super::frequency) needs.
+    pub(super) needs_open_filter: bool,
     pub(super) scheduling: Scheduling,
 }
 
@@ -178,6 +183,8 @@ pub(super) struct State {
     pub(super) processes: Vec<Pid>,
     /// The inode numbers of the pipes that the program has been given in place of timerfds.
     pub(super) timer_pipes: BTreeSet<u64>,
+    /// The file that the program has been given with the [frequency](super::frequency) of the processor.
+    pub(super) frequency_file: Option<OfferedFile>,
     pub(super) usage: Usage,
     pub(super) files: FileLog,
     pub(super) go_stacks: GoStacks,
@@ -271,6 +278,7 @@ impl State {
             threads: BTreeMap::new(),
             processes: Vec::new(),
             timer_pipes: BTreeSet::new(),
+            frequency_file: None,
             usage: Usage::default(),
             files: FileLog::default(),
             go_stacks: GoStacks::default(),
@@ -346,10 +354,12 @@ impl State {
             pending: None,
             interrupted: None,
             clock_streak: 0,
+            busy_wait: BusyWait::default(),
             timer_pipe: None,
             scratch: None,
             clock_page: None,
             is_interpreter: false,
+            needs_open_filter: false,
             scheduling: Scheduling::Free,
         };
         self.threads.insert(tid, thread);
@@ -535,6 +545,10 @@ impl State {
     }
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
+        // This comes first, because a pause must not end the streak of clock readings.
+        if let Some(pause) = self.watch_busy_wait(call) {
+            return Ok(pause);
+        }
         let thread = self.thread(call.tid);
         let streak = std::mem::take(&mut thread.clock_streak);
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
@@ -544,6 +558,9 @@ impl State {
             return Ok(answer);
         }
         if let Some(answer) = self.watch_events(call)? {
+            return Ok(answer);
+        }
+        if let Some(answer) = self.offer_frequency(call)? {
             return Ok(answer);
         }
         let redirected = match self.redirect(call)? {
@@ -613,6 +630,7 @@ impl State {
             registers.write()
         };
         let result = match on_exit {
+            OnExit::EndWait(wait) if wait.is_pause => return repeat(),
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
             OnExit::ReplaceSuccess(_) | OnExit::EndScratch if result < 0 => result,
