@@ -108,6 +108,20 @@ fn a_statement_after_a_timer_passes_the_slow_statement_within_the_same_delay() {
 }
 
 #[test]
+fn the_scope_names_only_a_timer_that_is_too_short_to_be_scheduled() {
+    let is_named = |seconds: &str| {
+        let select = shell_command("SELECT 1");
+        let worker = format!("{select} && sleep {seconds} && {select}");
+        let checked = check_alone(&worker, "nothing", &["--faults=none"]);
+        assert_reports(&checked, 0, &["  holds"]);
+        let text = Vec::from_iter(checked.1.split_whitespace()).join(" ");
+        text.contains("timers of up to 6 ms fire at once")
+    };
+    assert!(is_named("0.005"));
+    assert!(!is_named("1"));
+}
+
+#[test]
 fn the_threads_of_a_rust_program_take_turns() {
     let worker = shell_command("SELECT 1; race; report order :last");
     assert_reports(&check_alone(&worker, "order *", &[]), 1, &["order 12"]);

@@ -12,6 +12,10 @@ use crate::verdict::Bounds;
 /// clocks, as with a lease that is computed from a program's own time.
 pub const EQUAL_CLOCKS: &str = "all clocks equal";
 
+/// The [clause](Scope::omissions) for programs whose results may depend on their clocks, which are rounded
+/// to the [`TIME_GRID`](crate::program::TIME_GRID) and slightly ahead of the server's.
+pub const COARSE_CLOCKS: &str = "clocks of programs accurate to 20 ms";
+
 /// The [clause](Scope::omissions) for workers on a real server, which cannot interrupt a statement.
 pub const NO_INNER_RACES: &str = "races inside a statement or a function not checked";
 

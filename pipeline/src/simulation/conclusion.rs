@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, Orders};
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::note::{NoteKind, Placement};
-use rowlock_model::scope::{EQUAL_CLOCKS, counted};
+use rowlock_model::scope::{COARSE_CLOCKS, EQUAL_CLOCKS, counted};
 use rowlock_model::work::Budget;
 use rowlock_scenarios::Case;
 
@@ -85,8 +85,11 @@ pub(crate) fn conclude(case: &Case, stages: Stages) -> Attempt {
         findings.extend(earlier.take_violations());
     }
     let seeds = established.as_ref().and_then(|earlier| earlier.scope.seeds);
-    let mut searches = search.found().into_iter().chain(&established);
-    let clocks = searches.find_map(|found| found.scope.omissions.get(EQUAL_CLOCKS).cloned());
+    let searches = search.found().into_iter().chain(&established);
+    let omissions = searches.flat_map(|found| &found.scope.omissions);
+    let clocks =
+        omissions.filter(|clause| [EQUAL_CLOCKS, COARSE_CLOCKS].contains(&clause.as_str()));
+    let clocks = Vec::from_iter(clocks.cloned());
     let stages = [
         established.as_ref(),
         search.found(),

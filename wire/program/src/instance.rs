@@ -54,6 +54,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// between runs would decide whether a timer of exactly that length fires.
 const SHORT_TIMERS: Duration = Duration::from_micros(6_500);
 
+/// A timer that is due sooner than this is taken for the backoff of a runtime, or is overdue. Firing it at once
+/// leaves out no run.
+const NEGLIGIBLE_TIMER: Duration = Duration::from_micros(500);
+
 /// How long one thread may run without blocking before the other threads of a supervised program
 /// get to run. Such threads run one at a time, so the running one may be spinning on a lock that a
 /// stopped one holds.
@@ -88,6 +92,7 @@ pub struct Instance {
     /// The virtual time up to which timers fire without the caller asking for it. It is
     /// `SHORT_TIMERS` after the program's last input.
     short_timers_end: Duration,
+    has_short_timer: bool,
     has_virtual_time: bool,
     /// The timing of the program's requests, if it is a server with [virtual
     /// timers](Program::with_virtual_timers).
@@ -244,6 +249,7 @@ impl Instance {
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
+            has_short_timer: false,
             has_virtual_time: false,
             server_clock: None,
             is_settled: false,
@@ -382,6 +388,12 @@ impl Instance {
     /// has not answered yet, if there is one.
     pub(crate) fn unanswered_for(&self) -> Option<Duration> {
         self.supervisor()?.unanswered_for()
+    }
+
+    /// Returns whether a timer of a few milliseconds has fired automatically since the program first
+    /// connected. The caller has had no chance to let a reply arrive before that timer.
+    pub fn has_short_timer(&self) -> bool {
+        self.has_short_timer
     }
 
     /// Returns whether a thread of the idle program waits for a file lock.
@@ -544,7 +556,10 @@ impl Instance {
         let due = self
             .supervisor()
             .filter(|s| s.next_deadline().is_some_and(is_short));
+        let is_early =
+            due.is_some_and(|s| s.next_deadline() > Some(s.elapsed() + NEGLIGIBLE_TIMER));
         let is_idle = due.inspect(|s| s.expire_next_while_idle()).is_none();
+        self.has_short_timer |= is_early && self.sockets.has_accepted();
         if !is_idle {
             // A new turn has begun.
             self.last_traffic = Instant::now();

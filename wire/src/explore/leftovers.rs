@@ -61,6 +61,9 @@ fn unfollowed_timers(recording: &Recording) -> Vec<Leftover> {
     if any(|behavior| behavior.has_late_timer) || recording.time.has_skipped_ticks.get() {
         all.push(clause("periodic timers skip ticks"));
     }
+    if any(|behavior| behavior.has_short_timer) {
+        all.push(clause("timers of up to 6 ms fire at once"));
+    }
     if recording.has_killed_query {
         all.push(clause("runs end at KILL QUERY"));
     }

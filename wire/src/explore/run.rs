@@ -90,6 +90,8 @@ pub(super) struct Behavior {
     pub(super) leaves_timer: bool,
     /// Whether a timer has expired late, because the clock has jumped over silent ticks.
     pub(super) has_late_timer: bool,
+    /// Whether a timer of a few milliseconds has fired at once, in this step or an earlier one.
+    pub(super) has_short_timer: bool,
     /// Whether the program has received the idle signal, which asks a worker to shut down. The
     /// other fields include its reaction to the signal.
     pub(super) is_told_idle: bool,
@@ -163,6 +165,7 @@ impl Behavior {
             closes_after_response: false,
             leaves_timer: false,
             has_late_timer: false,
+            has_short_timer: false,
             is_told_idle: false,
             is_catching_up: false,
             output: String::new(),
@@ -640,6 +643,7 @@ impl Run {
             requests,
             stacks,
             go_writes,
+            has_short_timer: self.instance().is_some_and(Instance::has_short_timer),
             calls: self.take_calls(),
             canceled: self.take_canceled(),
             closed,

@@ -12,7 +12,7 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::schedule::Choice;
-use rowlock_model::scope::{DelayLevel, EQUAL_CLOCKS, duration_text};
+use rowlock_model::scope::{COARSE_CLOCKS, DelayLevel, EQUAL_CLOCKS, duration_text};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::{Property, work};
 
@@ -227,12 +227,13 @@ impl ActiveExploration {
             later.retain(|new| new.kind == LeftoverKind::Timers && !last.leftovers.contains(new));
             last.add_leftovers(later);
         }
-        if self.assumes_equal_clocks() {
-            found
-                .as_mut()
-                .scope
-                .omissions
-                .insert(EQUAL_CLOCKS.to_owned());
+        if self.relies_on_program_clock() {
+            let omissions = &mut found.as_mut().scope.omissions;
+            omissions.insert(COARSE_CLOCKS.to_owned());
+            let mut actors = self.global.config.actors.iter();
+            if actors.all(|actor| actor.skew_micros == 0) {
+                omissions.insert(EQUAL_CLOCKS.to_owned());
+            }
         }
         // The search is repeated for each alternative query plan. With delays, that would be too
         // expensive.
@@ -240,18 +241,13 @@ impl ActiveExploration {
         Ok(found)
     }
 
-    /// Returns whether all processes have the same clock, although a difference could matter: the SQL
-    /// compares times and a program sends its own, or a program makes decisions with its time.
-    fn assumes_equal_clocks(&self) -> bool {
+    /// Returns whether the result can depend on the clock of a program: the SQL compares times and a
+    /// program sends its own, or a program makes decisions with its time.
+    fn relies_on_program_clock(&self) -> bool {
         let usage = self.global.db.usage_summary();
         let compares_times = usage.time_uses.inspects_timestamps || usage.compares_clock;
         let mut uses = self.programs().map(ExternalProgram::time_use);
-        self.global
-            .config
-            .actors
-            .iter()
-            .all(|actor| actor.skew_micros == 0)
-            && uses.any(|time| time.measures_time || (time.sends_times && compares_times))
+        uses.any(|time| time.measures_time || (time.sends_times && compares_times))
     }
 
     /// Runs `search` with `level` delays, and repeats it for as long as it passes and its new runs

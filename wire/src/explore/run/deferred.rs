@@ -66,6 +66,7 @@ impl Run {
             closed.append(&mut next.closed);
             last.leaves_timer |= next.leaves_timer;
             last.has_late_timer |= next.has_late_timer;
+            last.has_short_timer |= next.has_short_timer;
             let is_quiet =
                 next.requests.is_empty() && next.events.is_empty() && next.calls.is_empty();
             let has_work = !is_quiet
