@@ -9,6 +9,9 @@ use super::recording::{Recording, responses};
 use super::run::Behavior;
 use super::waiting::may_be_late;
 
+/// The clause of the scope for a program whose behavior depends on the length of a pause.
+const SOME_PAUSES: &str = "pauses of only some lengths";
+
 /// Returns everything that the searches with this recording have left out. The likeliest cause of
 /// an incomplete search comes first. `may_fail` is whether the program is allowed to fail.
 pub(super) fn collect(recording: &Recording, may_fail: bool) -> Vec<Leftover> {
@@ -23,6 +26,10 @@ pub(super) fn collect(recording: &Recording, may_fail: bool) -> Vec<Leftover> {
     all.extend(recording.stops_when_idle().then(Leftover::idle_stop));
     all.extend(unfollowed_timers(recording));
     all.extend(unexplored_times(recording));
+    // A bisection cannot find a range of lengths that lies between two of its samples.
+    if recording.time.measures_time {
+        all.push(Leftover::new(LeftoverKind::Pauses, SOME_PAUSES));
+    }
     if recording.pings().has_lost_session() {
         let clause = "ended sessions noticed only at their next use";
         all.push(Leftover::new(LeftoverKind::UnnoticedLoss, clause));
@@ -128,7 +135,7 @@ fn unexplored_times(recording: &Recording) -> Vec<Leftover> {
         (
             recording.time.has_more,
             LeftoverKind::Pauses,
-            "pauses of only some lengths",
+            SOME_PAUSES,
             &*untried,
         ),
         (

@@ -1,11 +1,13 @@
-//! Searches of scripted programs that have no timer, and read only the monotonic clock.
+//! Searches of scripted programs that have no timeout, and read only the monotonic clock.
 //!
 //! Each program reads that clock in every step, as Python 3.11 does, and ignores most of the readings. A
 //! recording must not conclude from some pauses without an effect that the others have none either.
 //! "Pauses of programs" in `docs/internals/soundness.md` explains why.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use rowlock_model::scope::COARSE_CLOCKS;
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_program::Exit;
 use rowlock_program::driver::Driven;
@@ -108,6 +110,50 @@ fn a_program_reacts_only_to_a_range_of_pauses() {
     for start in starts {
         assert_violated(&verdict_of(&[start]));
     }
+}
+
+/// This program polls for its replies with a timer, as psycopg 3 does.
+#[test]
+fn a_program_with_a_silent_timer_reacts_only_to_a_range_of_pauses() {
+    let start = || {
+        EventLoop::start(|program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => {
+                program.set_interval("poll", Duration::from_millis(100));
+                program.send("work", STATEMENTS[3]);
+            }
+            Event::Reply("work") => {
+                let is_bad = (20..40).contains(&program.read_monotonic_clock().as_secs());
+                let value = u8::from(is_bad);
+                program.send("result", &format!("INSERT INTO log VALUES ({value})"));
+            }
+            Event::Reply(_) => program.exit(Exit::Success),
+            Event::Timer(_) | Event::Request => {}
+        })
+    };
+    assert_violated(&verdict_of(&[start]));
+}
+
+#[test]
+fn the_scope_bounds_the_times_only_of_a_program_that_reacts_to_them() {
+    let stated = |start: fn() -> Box<dyn Driven>| {
+        let found = search_after(SETUP, &[in_memory(start)], Bounds::default());
+        assert_eq!(found.verdict, Verdict::Holds);
+        [COARSE_CLOCKS, "pauses of only some lengths"]
+            .map(|clause| found.scope.omissions.contains(clause))
+    };
+    assert_eq!(stated(|| worker(|_| false)), [false; 2]);
+    let reacts = || {
+        EventLoop::start(|program, event| match event {
+            Event::Start => program.connect(),
+            Event::Connected => program.send("work", STATEMENTS[3]),
+            Event::Reply("work") if program.read_monotonic_clock().as_secs() >= 30 => {
+                program.send("repair", STATEMENTS[4]);
+            }
+            _ => program.exit(Exit::Success),
+        })
+    };
+    assert_eq!(stated(reacts), [true; 2]);
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub(in crate::explore) struct TimeFindings {
     pub(in crate::explore) may_fail: bool,
     /// Whether a pause changes what the program does, or any value that it sends other than a
     /// timestamp. See [`TimeUse`].
-    measures_time: bool,
+    pub(in crate::explore) measures_time: bool,
     timeouts: BTreeSet<u64>,
     /// The kinds of waits before which late runs insert no pause. A timer would fire there and make
     /// the run differ from the recording, so that the later steps could not be tested.
@@ -434,13 +434,22 @@ impl Recording {
     /// the longest pause in the history `path`. The lengths double, so they include one of any range
     /// such as 20 to 40 seconds.
     ///
-    /// No pause is made while the program has a timer, which would be overdue afterward. A worker that
-    /// keeps polling is left to the episodes, whose pauses have random lengths.
+    /// A timer is overdue after the pause. So a wait with a timer gets a pause only if that timer has had
+    /// no effect during the longest pause, like the one with which psycopg 3 polls for its reply, and if
+    /// the program then reads a clock. A worker that keeps polling is left to the episodes, whose pauses
+    /// have random lengths.
     ///
     /// Only the first history that admits a pause is tested. Each length takes a run, so testing all
     /// histories would use up the budget of a program that merely logs the time.
     fn try_shorter_pauses(&mut self, server: &mut dyn Engine, path: &[NodeId], max_delay: i64) {
-        let is_late = |id: &NodeId| self.occasion(*id).is_some() && !self.has_timer_at(*id);
+        let is_late = |id: &NodeId| {
+            if !self.has_timer_at(*id) {
+                return self.occasion(*id).is_some();
+            }
+            let behavior = &self.recorded(*id).behavior;
+            self.has_unknown_timer(*id)
+                && (behavior.has_read_clock || behavior.has_read_monotonic_clock)
+        };
         // The first step has no earlier reading with which it could compare the clock.
         let pauses = |at: usize| path[1..=at].iter().filter(|id| is_late(id)).count() as i64;
         let counts = Vec::from_iter((0..path.len()).map(pauses));
