@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::fault::{self, FaultKind};
 use rowlock_model::finding::Finding;
-use rowlock_model::leftover::LeftoverKind;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::scope::duration_text;
 use rowlock_model::work::{self, Allowance, Budget};
 use rowlock_model::{Guarantee, Row};
@@ -363,6 +363,11 @@ impl<'a> Server<'a> {
             None if has_passed => self.find_expiry(interrupt)?,
             None => return Ok(result),
         };
+        if expiry == Expiry::NotSeen && result.has_read_clock {
+            let longest = duration_text(Expiry::longest_trial_ms(bounds.max_delay_ms));
+            let clause = format!("deadlines sought only with trial delays of up to {longest}");
+            found.add_leftovers([Leftover::new(LeftoverKind::LaterDeadlines, &clause)]);
+        }
         match expiry {
             Expiry::NotSeen if orders > fault::Orders::Partial => {
                 // A delay cannot affect programs that never read the clock.

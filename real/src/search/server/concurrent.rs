@@ -304,7 +304,7 @@ pub(super) fn follow(
     if let Some(tracker) = run.tracker() {
         tracker.complete(&mut path.steps);
     }
-    if plan.options.records_values && run.is_finished() {
+    if plan.options.records_values && (run.is_finished() || record.has_resting_worker) {
         for row in run.tables()?.iter().flat_map(|table| &table.rows) {
             record.final_values.extend_from_slice(row);
         }

@@ -40,11 +40,19 @@ pub enum Expiry {
     BeyondMaxDelay,
     /// A delay of `Bounds::max_delay_ms` changes their steps or the values that they write.
     WithinMaxDelay,
-    /// That bound is only a default, and one process writes a later deadline that another one notices.
+    /// That bound is only a default, and one process writes a later deadline that another one notices,
+    /// or a later deadline changes the values that are written.
     LongLease {
         /// The length of a delay that outlasts this lease.
         delay_ms: u64,
     },
+}
+
+impl Expiry {
+    /// Returns the longest delay with which the experiments look for a deadline.
+    pub fn longest_trial_ms(max_delay_ms: u64) -> u64 {
+        max_delay_ms.saturating_mul(LONG_DELAY_FACTOR)
+    }
 }
 
 /// Runs the experiments. The `runner` must stop each program before it first reads the clock.
@@ -54,7 +62,7 @@ pub(crate) fn find_expiry(
 ) -> Result<Expiry, Halt> {
     let processes = &options.case.processes;
     let max_delay_ms = options.case.bounds.max_delay_ms;
-    let long_delay_ms = max_delay_ms.saturating_mul(LONG_DELAY_FACTOR);
+    let long_delay_ms = Expiry::longest_trial_ms(max_delay_ms);
     let mut expiry = Expiry::NotSeen;
     // Without a prefix, the processes would alternate. Any first move makes them run one by one.
     let mut starts = vec![vec![(0, Move::Proceed(0, 0))]];
@@ -89,6 +97,24 @@ pub(crate) fn find_expiry(
                 expiry = expiry.max(Expiry::WithinMaxDelay);
             }
             if are_alike(&short, &long) {
+                let found = Expiry::LongLease {
+                    delay_ms: long_delay_ms,
+                };
+                if options.case.has_default_max_delay
+                    && expiry < found
+                    && short.final_values != long.final_values
+                {
+                    // A deadline between the two delays may have changed only a value.
+                    let longer = after(runner, long_delay_ms.saturating_mul(2))?;
+                    let switches = |again: &RunRecord| {
+                        has_switched_value(
+                            [&short, &longer, &long, again].map(|it| &*it.final_values),
+                        )
+                    };
+                    if switches(&short) && switches(&after(runner, max_delay_ms)?) {
+                        expiry = found;
+                    }
+                }
                 continue;
             }
             expiry = expiry.max(Expiry::BeyondMaxDelay);

@@ -280,6 +280,12 @@ fn only_a_comparison_with_the_clock_lets_something_expire() {
         ),
         (session, Expiry::BeyondMaxDelay),
         (status, Expiry::WithinMaxDelay),
+        (
+            &status.replace("30", "7200"),
+            Expiry::LongLease {
+                delay_ms: 25 * 3_600_000,
+            },
+        ),
         (stamps, Expiry::NotSeen),
     ] {
         let case = parse("DELETE", "", &[script; 2]);
