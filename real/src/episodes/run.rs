@@ -98,6 +98,8 @@ pub(super) struct Traits {
     pub(super) has_call: bool,
     /// Whether some worker has written to a SQLite file without logging its statement.
     pub(super) has_unlogged_write: bool,
+    /// Whether some worker has waited in SQLite's busy handler, whose timeout is examined only when the wait has doubled.
+    pub(super) has_busy_wait: bool,
 }
 
 /// One run of the workers, from the state after the setup.

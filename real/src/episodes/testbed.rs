@@ -445,6 +445,10 @@ impl Reporting for ProxyTestbed<'_> {
                 .omissions
                 .insert("no fault between a call to a service and its response".to_owned());
         }
+        if self.traits().has_busy_wait {
+            let clause = "busy timeouts may expire late";
+            scope.omissions.insert(clause.to_owned());
+        }
         if self.traits().has_unlogged_write {
             let clause =
                 "writes told apart only by their order, since the driver does not show its SQL";

@@ -411,6 +411,8 @@ impl Run<'_> {
                 && step.statements.is_empty()
                 && !self.is_producer(process);
         }
+        let mut stops = self.execution.stops(process).into_iter();
+        self.traits.has_busy_wait |= stops.any(|stop| stop.place == StopPlace::Retry);
         self.note_result(process, effects);
         Ok(())
     }

@@ -315,7 +315,7 @@ fn a_poller_sees_a_lease_expire_while_its_holder_sleeps(journal: &str) {
         journal,
         keys,
         &[script; 2],
-        &["one holder", "(sleep for 25 h)"],
+        &["one holder", "(sleep for 25 h)", "can stand still"],
     );
 }
 
@@ -356,6 +356,9 @@ fn a_read_commutes_only_with_writes_that_it_cannot_see(journal: &str) {
 fn a_file_beside_the_database_does_not_outlive_its_run(journal: &str) {
     let script = "SELECT n FROM u | unless $path.done | UPDATE t SET n = n + 1 | create $path.done";
     expect(journal, NEVER_TWICE, &[script; 2], TWICE);
+    let timed = format!("SELECT unixepoch() | {script}");
+    let expected = ["Violated", "times of files stay real"];
+    expect(journal, NEVER_TWICE, &[&*timed; 2], &expected);
 }
 
 fn each_copy_of_a_program_can_be_the_first(journal: &str) {
