@@ -166,6 +166,8 @@ mod tests {
         steps.record(0, "insert".into(), None);
         Activity {
             has_read_clock: true,
+            has_synchronized_clocks: true,
+            has_changed_file: true,
             has_sent_write: true,
             may_have_written: true,
             may_have_contention: true,
