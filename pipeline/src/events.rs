@@ -30,12 +30,6 @@ const SHOWN_WIDTH_MAX: usize = 80;
 /// The length from which a word with a digit may be a secret, such as a token, and is not shown.
 const TOKEN_LENGTH_MIN: usize = 20;
 
-/// The prefixes that turn the first word of an event into that of a different event, as in `unlocked 3`.
-const PREFIXES: [&str; 9] = ["de", "dis", "mis", "non", "over", "pre", "re", "sub", "un"];
-
-/// The suffixes that turn the last word of an event into another form of that word, as in `no errors`.
-const SUFFIXES: [&str; 4] = ["d", "ed", "ing", "s"];
-
 /// Corrects the result of a whole check of `case`, if the events of its programs do not fit the patterns.
 pub(crate) fn review(scenario: &Scenario, case: &Case, attempt: &mut Attempt) {
     let is_misread = reject_misread_lines(case, attempt);
@@ -264,17 +258,6 @@ fn misread_line(patterns: &[&str], lines: &[&str]) -> Option<Leftover> {
         let advice = "end each event with a line break";
         return Some(Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(advice));
     }
-    for pattern in &patterns {
-        if let Some(line) = line_with_attached_word(pattern, lines) {
-            let line = shown(line);
-            let reason = format!(
-                "the line `{line}` may consist of `{pattern}` and another event, and no property saw it"
-            );
-            let advice = "end each event with a line break; if that line is one event, reword it so \
-                          that it does not contain the pattern";
-            return Some(Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(advice));
-        }
-    }
     patterns.iter().find_map(|pattern| {
         let line = find(&format!("(?i)^{}[.,;!]*$", expression_of(pattern)))?;
         let reason = format!(
@@ -283,31 +266,6 @@ fn misread_line(patterns: &[&str], lines: &[&str]) -> Option<Leftover> {
         let advice = "make the pattern and the event agree in every word";
         Some(Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(advice))
     })
-}
-
-/// Returns the first of `lines` that begins or ends with an event of `pattern`, to which a word is attached without a
-/// space, as in `startedjob 3 lost`. One of [`PREFIXES`] or [`SUFFIXES`] does not count as such a word.
-fn line_with_attached_word<'a>(pattern: &str, lines: &[&'a str]) -> Option<&'a str> {
-    let event = expression_of(pattern);
-    let find = |expression: String, affixes: &[&str]| {
-        let expression = Regex::new(&expression).ok()?;
-        lines.iter().copied().find(|line| {
-            let found = expression.captures(line);
-            found.is_some_and(|found| !affixes.contains(&&*found[1].to_lowercase()))
-        })
-    };
-    // A wildcard does not show where an event begins or ends.
-    let first = pattern.split_whitespace().next()?;
-    if first != "*"
-        && !first.starts_with(JOB_PLACEHOLDER)
-        && let Some(line) = find(format!("([[:alnum:]]+){event}$"), &PREFIXES)
-    {
-        return Some(line);
-    }
-    if pattern.split_whitespace().next_back() == Some("*") {
-        return None;
-    }
-    find(format!("^{event}([[:alpha:]]+)"), &SUFFIXES)
 }
 
 /// Returns the regular expression for one event that matches `pattern`.
@@ -382,19 +340,6 @@ mod tests {
     }
 
     #[test]
-    fn an_event_that_is_joined_to_a_single_word_is_recognized() {
-        for (pattern, line) in [
-            ("job * lost", "startedjob 3 lost"),
-            ("job * lost", "job 3 lostok"),
-            ("handled {n}", "handled 3done"),
-            ("oversold", "order 3 placedoversold"),
-        ] {
-            let reason = reason(pattern, line).unwrap_or_default();
-            assert!(reason.contains("another event"), "{line}: {reason}");
-        }
-    }
-
-    #[test]
     fn another_letter_case_or_a_final_period_is_recognized() {
         for line in ["Job 3 lost", "job 3 lost.", "JOB 3 LOST!"] {
             let reason = reason("job * lost", line).unwrap_or_default();
@@ -410,8 +355,6 @@ mod tests {
             ("job {n} handled", "job 3 handled by worker 2"),
             ("handled {n}", "handled 12 of 30"),
             ("locked *", "unlocked 3"),
-            ("job {n} start", "job 3 started"),
-            ("* sent", "mail abc sent"),
             ("error", "there are no errors"),
             ("*", "two words"),
         ] {
