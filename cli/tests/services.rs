@@ -119,21 +119,6 @@ fn a_timeout_does_not_fire_while_a_slow_service_can_still_respond_in_time() {
 }
 
 #[test]
-#[ignore = "long"]
-fn a_timeout_that_fires_before_a_very_slow_service_responds_is_no_violation() {
-    // The kernel accepts the connections, and nothing answers them.
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let worker = shell_command("SELECT 1");
-    let path = address.replace(':', "/");
-    let ping =
-        format!("bash -c 'exec 7<>/dev/tcp/{path}; echo \"*1\" >&7; read -t 30 <&7' && {worker}");
-    let options = ["--count=1", "--faults=none", "--trust-service", &address];
-    let checked = run(directory().path(), &options, &ping);
-    assert_reports(&checked, 3, &["a service did not respond"]);
-}
-
-#[test]
 fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

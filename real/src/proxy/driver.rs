@@ -465,7 +465,7 @@ pub(crate) struct Exchange {
 impl From<ProgramError> for Halt {
     fn from(error: ProgramError) -> Halt {
         match error {
-            ProgramError::Interrupted | ProgramError::SlowService => Halt::Limit(error.to_string()),
+            ProgramError::Interrupted => Halt::Limit(error.to_string()),
             error => Halt::invalid(error),
         }
     }

@@ -93,8 +93,6 @@ pub struct Instance {
     /// `SHORT_TIMERS` after the program's last input.
     short_timers_end: Duration,
     has_short_timer: bool,
-    /// Whether the latest input was a timer that has fired early while a service had yet to respond.
-    has_outrun_service: bool,
     has_virtual_time: bool,
     /// The timing of the program's requests, if it is a server with [virtual
     /// timers](Program::with_virtual_timers).
@@ -252,7 +250,6 @@ impl Instance {
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
             has_short_timer: false,
-            has_outrun_service: false,
             has_virtual_time: false,
             server_clock: None,
             is_settled: false,

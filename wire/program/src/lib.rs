@@ -646,14 +646,6 @@ pub enum ProgramError {
         events::TOTAL_BYTES_MAX >> 20
     )]
     TooManyEvents,
-    /// Rowlock has stopped waiting for the response of a service, and has fired the program's timeout early.
-    /// What the program did next need not happen in production.
-    #[error(
-        "a service did not respond within {} s, and Rowlock cannot wait until the program's timeout; \
-         use a stub that responds at once",
-        driver::LONGEST_RESPONSE.as_secs()
-    )]
-    SlowService,
     /// The program was killed by [`kill_all`].
     #[error("interrupted")]
     Interrupted,

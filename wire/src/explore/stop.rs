@@ -244,8 +244,6 @@ impl From<ProgramError> for Stop {
     fn from(error: ProgramError) -> Stop {
         if error.is_invalid_command() {
             Stop::InvalidCommand(error.to_string())
-        } else if matches!(error, ProgramError::SlowService) {
-            Stop::Service(format!("timed out: {error}"))
         } else {
             Stop::Failed(error.to_string())
         }

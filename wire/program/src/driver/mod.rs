@@ -46,7 +46,7 @@ pub const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a request to an external service may stay unanswered before Rowlock assumes that it gets no
 /// response, like a line that is sent to a log server. It is below [`DEFAULT_TIMEOUT`], so that such a
 /// request does not make the program count as hanging.
-pub(crate) const LONGEST_RESPONSE: Duration = Duration::from_secs(8);
+const LONGEST_RESPONSE: Duration = Duration::from_secs(8);
 
 /// How long a program may compute without becoming idle, unless the user has set a timeout. The start
 /// of a large application on a busy machine takes a good part of that time.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::client_action::{Disruption, Release};
 
 use super::Instance;
-use crate::driver::{Clock, Driven, Input, LONGEST_RESPONSE, Reaction};
+use crate::driver::{Clock, Driven, Input, Reaction};
 use crate::{Admission, EventWrite, ProgramError, ServerState, Supervisor, procfs};
 
 /// The shortest and the longest pause between two checks for idleness.
@@ -82,21 +82,6 @@ impl Instance {
         }
     }
 
-    /// Returns whether the driver has stopped waiting for the response of a service, although the
-    /// program's next timer would allow more time.
-    fn outruns_service(&self) -> bool {
-        let clock = Driven::clock(self);
-        let timeout = clock
-            .next_timer
-            .unwrap_or_default()
-            .saturating_sub(clock.elapsed);
-        let too_soon = LONGEST_RESPONSE..timeout;
-        !too_soon.is_empty()
-            && self
-                .unanswered_for()
-                .is_some_and(|waited| too_soon.contains(&waited))
-    }
-
     fn take_traffic(&mut self) -> Reaction {
         Reaction {
             activities: std::mem::take(&mut self.activities),
@@ -111,7 +96,6 @@ impl Driven for Instance {
         rowlock_model::work::charge(1);
         self.backoff.note_input();
         crate::gauge::publish();
-        self.has_outrun_service = matches!(input, Input::Timer) && self.outruns_service();
         match input {
             Input::Send(connection, bytes) => self.send(connection, bytes),
             Input::Close(connection) => self.close(connection),
@@ -135,11 +119,6 @@ impl Driven for Instance {
         }
         let mut reaction = self.take_traffic();
         if is_idle {
-            // The timer was a timeout if it has made the program close the connection. One that has
-            // sent a line to a log server, and has then slept, keeps the connection open.
-            if std::mem::take(&mut self.has_outrun_service) && self.unanswered_for().is_none() {
-                return Err(ProgramError::SlowService);
-            }
             reaction.is_idle = true;
             // A program that is still running may have written only a part of a line.
             reaction.events = self.take_events();
