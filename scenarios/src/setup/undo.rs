@@ -89,6 +89,10 @@ impl Routine {
         if !statement.is(0, &["create"]) || !statement.is(type_at, &["function", "procedure"]) {
             return None;
         }
+        // `CREATE CAST ... WITH FUNCTION` only names a function.
+        if statement.is(1, &["cast"]) {
+            return None;
+        }
         let tokens = statement.tokens();
         let name_at = skip_modifiers(statement, type_at + 1);
         let parameters = statement.list(statement.name_end(name_at) + 1);
@@ -559,6 +563,7 @@ mod tests {
             CREATE FUNCTION f(a int) RETURNS int AS 'SELECT 2'; CREATE FUNCTION f(a text) RETURNS int AS 'SELECT 1' =>
             CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; UPDATE t SET a = 1; CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1' =>
             CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; CREATE VIEW v AS SELECT f(); CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1' =>
+            CREATE FUNCTION f(text) RETURNS mood AS 'SELECT NULL'; CREATE CAST (text AS mood) WITH FUNCTION f(text) =>
             BEGIN; UPDATE t SET a = 1; /* Rollback */ ROLLBACK =>",
         );
         let commented_out =
