@@ -170,7 +170,7 @@ pub(super) fn check(files: &[Source], dialect: Dialect) -> Result<(), LoadError>
 fn has_undo_heading(comments: &str) -> bool {
     let is_undo = |word: &String| UNDO_WORDS.contains(&word.as_str());
     let is_filler = |word: &String| ["migrate", "migration", "script"].contains(&word.as_str());
-    let is_sql = |line: &str| line.trim_end().ends_with(';');
+    let is_sql = |line: &str| line.trim_end_matches([' ', '\t', '*', '/']).ends_with(';');
     let after_sql = comments.lines().rev().take_while(|line| !is_sql(line));
     after_sql.map(name_words).any(|words| {
         words.iter().any(is_undo) && words.iter().all(|word| is_undo(word) || is_filler(word))
@@ -566,9 +566,10 @@ mod tests {
             CREATE FUNCTION f(text) RETURNS mood AS 'SELECT NULL'; CREATE CAST (text AS mood) WITH FUNCTION f(text) =>
             BEGIN; UPDATE t SET a = 1; /* Rollback */ ROLLBACK =>",
         );
-        let commented_out =
-            "CREATE TABLE t (a int);\n-- Undo:\n-- DROP TABLE t;\nCREATE TABLE u (a int);";
-        assert!(check(&[Source::new("1.sql", commented_out)], Dialect::Postgres).is_ok());
+        for comment in ["-- Undo:\n-- DROP TABLE t;", "/* Undo:\nDROP TABLE t; */"] {
+            let sql = format!("CREATE TABLE t (a int);\n{comment}\nCREATE TABLE u (a int);");
+            assert!(check(&[Source::new("1.sql", sql.as_str())], Dialect::Postgres).is_ok());
+        }
     }
 
     #[test]
