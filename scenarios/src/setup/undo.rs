@@ -89,6 +89,10 @@ impl Routine {
         if !statement.is(0, &["create"]) || !statement.is(type_at, &["function", "procedure"]) {
             return None;
         }
+        // `CREATE CAST ... WITH FUNCTION` only names a function.
+        if statement.is(1, &["cast"]) {
+            return None;
+        }
         let tokens = statement.tokens();
         let name_at = skip_modifiers(statement, type_at + 1);
         let parameters = statement.list(statement.name_end(name_at) + 1);
@@ -166,7 +170,7 @@ pub(super) fn check(files: &[Source], dialect: Dialect) -> Result<(), LoadError>
 fn has_undo_heading(comments: &str) -> bool {
     let is_undo = |word: &String| UNDO_WORDS.contains(&word.as_str());
     let is_filler = |word: &String| ["migrate", "migration", "script"].contains(&word.as_str());
-    let is_sql = |line: &str| line.trim_end().ends_with(';');
+    let is_sql = |line: &str| line.trim_end_matches([' ', '\t', '*', '/']).ends_with(';');
     let after_sql = comments.lines().rev().take_while(|line| !is_sql(line));
     after_sql.map(name_words).any(|words| {
         words.iter().any(is_undo) && words.iter().all(|word| is_undo(word) || is_filler(word))
@@ -559,11 +563,13 @@ mod tests {
             CREATE FUNCTION f(a int) RETURNS int AS 'SELECT 2'; CREATE FUNCTION f(a text) RETURNS int AS 'SELECT 1' =>
             CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; UPDATE t SET a = 1; CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1' =>
             CREATE FUNCTION f() RETURNS int AS 'SELECT 2'; CREATE VIEW v AS SELECT f(); CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1' =>
+            CREATE FUNCTION f(text) RETURNS mood AS 'SELECT NULL'; CREATE CAST (text AS mood) WITH FUNCTION f(text) =>
             BEGIN; UPDATE t SET a = 1; /* Rollback */ ROLLBACK =>",
         );
-        let commented_out =
-            "CREATE TABLE t (a int);\n-- Undo:\n-- DROP TABLE t;\nCREATE TABLE u (a int);";
-        assert!(check(&[Source::new("1.sql", commented_out)], Dialect::Postgres).is_ok());
+        for comment in ["-- Undo:\n-- DROP TABLE t;", "/* Undo:\nDROP TABLE t; */"] {
+            let sql = format!("CREATE TABLE t (a int);\n{comment}\nCREATE TABLE u (a int);");
+            assert!(check(&[Source::new("1.sql", sql.as_str())], Dialect::Postgres).is_ok());
+        }
     }
 
     #[test]
