@@ -111,7 +111,7 @@ fn a_statement_after_a_timer_passes_the_slow_statement_within_the_same_delay() {
 fn the_scope_names_only_a_timer_that_is_too_short_to_be_scheduled() {
     let is_named = |seconds: &str| {
         let select = shell_command("SELECT 1");
-        let worker = format!("{select} && sleep {seconds} && {select}");
+        let worker = format!("({select}) && sleep {seconds} && ({select})");
         let checked = check_alone(&worker, "nothing", &["--faults=none"]);
         assert_reports(&checked, 0, &["  holds"]);
         let text = Vec::from_iter(checked.1.split_whitespace()).join(" ");

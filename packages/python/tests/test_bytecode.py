@@ -20,10 +20,11 @@ compiled = []
 sys.addaudithook(lambda event, details: event == "compile" and compiled.append(details[1]))
 import installed, missing, stale
 
-assert installed.__file__ not in compiled and not os.path.exists(installed.__cached__)
+assert installed.__file__ not in compiled and not os.path.exists(installed.__spec__.cached)
 assert stale.VALUE == "edited"
 for module in missing, stale:
-    assert module.__cached__.startswith(sys.pycache_prefix) and os.path.exists(module.__cached__)
+    cached = module.__spec__.cached
+    assert cached.startswith(sys.pycache_prefix) and os.path.exists(cached)
     compiled.clear()
     module.__loader__.get_code(module.__name__)
     assert not compiled

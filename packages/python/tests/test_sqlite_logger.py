@@ -66,12 +66,14 @@ def test_statements_end_when_their_calls_return(tmp_path):
 
 
 def test_a_finalizer_can_commit_while_python_exits(tmp_path):
+    # Python finalizes the older object first, so the connection must be the younger one.
     program = """
         class Store:
-            def __del__(self, db=db):
-                db.commit()
+            def __del__(self):
+                self.db.commit()
         store = Store()
-        db.execute("INSERT INTO t VALUES (1)")
+        store.db = sqlite3.connect("checked.db")
+        store.db.execute("INSERT INTO t VALUES (1)")
     """
     statements_of(tmp_path, program)
     with closing(sqlite3.connect(tmp_path / "checked.db")) as connection:

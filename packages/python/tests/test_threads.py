@@ -65,4 +65,5 @@ def test_a_busy_wait_does_not_freeze_a_sleeping_thread(rowlock, seconds):
     code = CLIENT + BUSY_WAIT.format(seconds=seconds)
     code += 'query(connect(), "UPDATE counter SET n = 1")'
     rowlock.setup(SCHEMA).faults("none").process([sys.executable, "-S", "-c", code])
-    rowlock.at_end("it has written", "SELECT n FROM counter WHERE n <> 1").assert_holds()
+    rowlock.at_end("it has written", "SELECT n FROM counter WHERE n <> 1")
+    rowlock.allow_no_contention().assert_holds()
