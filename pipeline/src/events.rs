@@ -190,7 +190,7 @@ impl<'a> Matches<'a> {
         let calls = calls.filter(|call| call.split_whitespace().next() == words.first().copied());
         let all = self.other_lines.iter().chain(calls).copied();
         all.min_by_key(|text| {
-            let is_missing = |word: &&&str| text.split_whitespace().all(|own| own != **word);
+            let is_missing = |word: &&&str| text.split_whitespace().all(|part| part != **word);
             words.iter().filter(is_missing).count()
         })
     }

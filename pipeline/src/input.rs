@@ -349,6 +349,17 @@ pub fn read_source(file: &Path, kind: FileKind) -> Result<Source, Box<Diagnostic
     read_text(file, kind).map_err(|error| Box::new(Diagnostic::file(path, error.to_string())))
 }
 
+/// Reads SQL from the standard input.
+///
+/// # Errors
+/// Fails if the input is too large, or is not text.
+pub fn read_standard_input_sql() -> Result<Source, Failure> {
+    match FileKind::Sql.read_text(io::stdin()) {
+        Ok(text) => Ok(Source::new("standard input", text)),
+        Err(error) => Err(Failure::Usage(format!("standard input: {error}"))),
+    }
+}
+
 fn read_text(file: &Path, kind: FileKind) -> io::Result<Source> {
     let text = files::read_named(file, kind)?;
     redact::remember(|secrets| secrets.add_text(&text));

@@ -467,14 +467,21 @@ fn a_prepared_statement_is_shown_and_run_again_with_its_text() {
 
 #[test]
 fn an_update_by_id_neither_would_match_nor_precedes_the_claim() {
-    let worker = Poller {
-        maintenance: &["DELETE FROM job WHERE id = 1000"],
-        acknowledgment: Some("UPDATE job SET attempts = attempts + 1 WHERE id = $1"),
-        idle: Idle::Sleep(600.0),
-        ..Poller::new(claim("owner = 'me'", "owner IS NULL", 1))
-    };
-    let check = queue().with("handled", "job {n} succeeded");
-    let report = losing(worker.add_to(check, 1));
+    async fn main(process: Process) -> Outcome {
+        const COUNT: &str = "UPDATE job SET attempts = attempts + 1 WHERE id = $1";
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "DELETE FROM job WHERE id = 1000").await?;
+            let jobs = ids(db, &claim("owner = 'me'", "owner IS NULL", 1), &[]).await?;
+            for job in &jobs {
+                db.execute(COUNT, &[job]).await?;
+            }
+            if jobs.is_empty() {
+                sleep(&process, 600.0).await;
+            }
+        }
+    }
+    let report = losing(queue().process("worker", 1, main));
     report.assert_omits("would match now");
     let (_, searches) = report.text().split_once("Why nothing took it").unwrap();
     assert!(searches.find("SET owner").unwrap() < searches.find("id = 1000").unwrap());

@@ -598,7 +598,8 @@ fn a_worker_that_exits_is_started_often_enough_to_outwait_a_lease() {
     let check = exiting("90 minutes").check().faults("delay,crash");
     check
         .run()
-        .assert_passes("none, delay: once; crash: twice")
+        // A pause of the search outlasts the lease too.
+        .assert_passes("none: once; delay, crash: twice")
         .assert_omits("faults at only");
 }
 

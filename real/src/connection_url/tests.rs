@@ -354,13 +354,17 @@ fn a_postgres_url_means_the_same_as_in_sqlx() {
             let text = format!("postgres://{login}?sslmode=disable{query}");
             let theirs: PgConnectOptions = text.parse().unwrap();
             let port = theirs.get_port();
+            // sqlx connects to `hostaddr` if it has one, but has no method that returns it.
+            let url = theirs.clone().username("u").host("h").to_url_lossy();
+            let address = url.query_pairs().find(|(name, _)| name == "hostaddr");
+            let host = address.map_or(theirs.get_host().into(), |(_, value)| value);
             let expected = PostgresUrl {
                 endpoint: match theirs.get_socket() {
                     Some(path) => Endpoint::Socket(path.join(format!(".s.PGSQL.{port}"))),
-                    None => Endpoint::Tcp(theirs.get_host().to_owned(), port),
+                    None => Endpoint::Tcp(host.into_owned(), port),
                 },
                 user: theirs.get_username().to_owned(),
-                password: password_in(&theirs.clone().username("u").host("h").to_url_lossy()),
+                password: password_in(&url),
                 database: theirs.get_database().unwrap().to_owned(),
                 application_name: theirs.get_application_name().map(str::to_owned),
                 options: theirs.get_options().unwrap_or("").trim_start().to_owned(),

@@ -2,15 +2,13 @@
 
 mod render;
 
-use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use rowlock_pipeline::input::{default_versions, read_setup_files};
+use rowlock_pipeline::input::{default_versions, read_setup_files, read_standard_input_sql};
 use rowlock_pipeline::locks::{self, LockOptions};
 use rowlock_pipeline::run::{Failure, Source};
 use rowlock_pipeline::{DatabaseName, Dialect, Isolation, ServerVersion};
-use rowlock_scenarios::files::FileKind;
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -91,10 +89,7 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 /// Returns the SQL that the argument is or names.
 fn read_statements(argument: &str, dialect: Dialect) -> Result<Source, Failure> {
     if argument == "-" {
-        return match FileKind::Sql.read_text(io::stdin()) {
-            Ok(text) => Ok(Source::new("standard input", text)),
-            Err(error) => Err(Failure::Usage(format!("standard input: {error}"))),
-        };
+        return read_standard_input_sql();
     }
     let path = Path::new(argument);
     // A statement of one word, such as VACUUM, has neither character.

@@ -256,8 +256,8 @@ impl Evidence {
         // to call it.
         let is_another_race = |(old_race, old): &&(Race, Occurrence)| {
             let lines = line(old).zip(line(occurrence));
-            lines.is_some_and(|(other, own)| {
-                other != own && self.current_lines.contains(&(routes(old_race), other))
+            lines.is_some_and(|(old_line, new_line)| {
+                old_line != new_line && self.current_lines.contains(&(routes(old_race), old_line))
             })
         };
         let related = related.filter(|old| !is_another_race(old));

@@ -267,7 +267,8 @@ fn only_a_comparison_with_the_clock_lets_something_expire() {
     let stamps = "INSERT INTO u VALUES (unixepoch()) | INSERT INTO u VALUES (datetime('now'))";
     let session = "INSERT INTO u VALUES (unixepoch() + 7200) RETURNING rowid \
                    | if SELECT 1 FROM u WHERE rowid = $last AND n > unixepoch() | UPDATE t SET n = n + 1";
-    let status = "UPDATE t SET n = unixepoch() + 30 | INSERT INTO u SELECT n < unixepoch() FROM t";
+    let status = "INSERT INTO u VALUES (unixepoch() + 30) \
+                  | INSERT INTO u SELECT min(n) < unixepoch() FROM u WHERE n > 1";
     for (script, expected) in [
         (&*lease("unixepoch()", "30"), Expiry::WithinMaxDelay),
         (&lease("julianday()", "0.01"), Expiry::WithinMaxDelay),
