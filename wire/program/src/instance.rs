@@ -757,7 +757,7 @@ impl Instance {
     /// The interpreter closes them while it destroys its objects, so a message such as PostgreSQL's
     /// `Terminate` on one of them does not show that the program has closed it.
     ///
-    /// Rowlock's [script](crate::python) reports them if the interpreter has loaded it. The supervisor sees them
+    /// Rowlock's script for Python reports them if the interpreter has loaded it. The supervisor sees them
     /// too, unless the program has removed the handler for `SIGINT`. The result is empty for any other program.
     pub fn open_at_exit(&self) -> Vec<ConnectionId> {
         let seen = self.supervisor().into_iter();
