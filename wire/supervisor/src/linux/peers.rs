@@ -18,32 +18,34 @@ const TCP_ESTABLISHED: u8 = 1;
 #[derive(Debug)]
 pub(super) struct PeerSocket {
     process: Pid,
-    descriptor: i32,
-    /// The target of the descriptor's link in `/proc`, which changes if its number is reused.
+    /// The target of the link in `/proc` of each descriptor for this socket.
     identity: PathBuf,
-}
-
-fn identity(process: Pid, descriptor: i32) -> Option<PathBuf> {
-    fs::read_link(format!("/proc/{process}/fd/{descriptor}")).ok()
 }
 
 impl PeerSocket {
     pub(super) fn new(process: Pid, descriptor: i32) -> Option<PeerSocket> {
         Some(PeerSocket {
             process,
-            descriptor,
-            identity: identity(process, descriptor)?,
+            identity: fs::read_link(format!("/proc/{process}/fd/{descriptor}")).ok()?,
         })
     }
 
+    /// Returns a descriptor that the process has for the socket. A shell moves it to another number.
+    fn descriptor(&self) -> Option<i32> {
+        let links = fs::read_dir(format!("/proc/{}/fd", self.process)).ok()?;
+        let link = links
+            .flatten()
+            .find(|link| fs::read_link(link.path()).is_ok_and(|target| target == self.identity))?;
+        link.file_name().to_str()?.parse().ok()
+    }
+
     pub(super) fn is_open(&self) -> bool {
-        identity(self.process, self.descriptor).as_ref() == Some(&self.identity)
+        self.descriptor().is_some()
     }
 
     /// Returns the real time since the program has last sent data, if the service has sent none since.
     pub(super) fn unanswered_for(&self) -> Option<Duration> {
-        self.is_open().then_some(())?;
-        let socket = sys::copy_descriptor(self.process, self.descriptor).ok()?;
+        let socket = sys::copy_descriptor(self.process, self.descriptor()?).ok()?;
         let info = sys::tcp_info(&socket).ok()?;
         let traffic = Traffic {
             sent_ms_ago: info[11],
