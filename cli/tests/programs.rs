@@ -361,7 +361,11 @@ fn a_row_that_is_claimed_twice_is_for_review_only_if_a_serial_run_refuses() {
     let ignoring = check("refuse-unless-row", "", &["--ignore", "counter.due"]);
     assert_reports(&ignoring, 6, &expected);
     for guard in ["", " WHERE due IS NULL"] {
-        assert_reports(&check("exit-unless-row", guard, &[]), 0, &["  holds"]);
+        assert_reports(
+            &check("exit-unless-row", guard, &[]),
+            0,
+            &["committed holds"],
+        );
     }
 }
 

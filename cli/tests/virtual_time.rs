@@ -263,7 +263,8 @@ fn a_long_request_is_paused_only_if_it_does_more_than_store_the_time() {
         "{reads}UPDATE counter SET due = now(), owner = :uuid"
     ));
     let stamps = run(directory().path(), &[never, "-v"], &stamping);
-    assert_reports(&stamps, 0, &["pauses only for", " 3 program runs"]);
+    // Eleven of the runs try pauses of different lengths, in only one history.
+    assert_reports(&stamps, 0, &["pauses only for", " 14 program runs"]);
     let own_stamps = check(never, "UPDATE counter SET due = :now::timestamptz");
     assert_reports(&own_stamps, 0, &["pauses only for"]);
     let lease_in_sql = check(
@@ -644,6 +645,7 @@ fn the_verdict_says_when_timers_were_not_explored() {
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
+    let text = Vec::from_iter(text.split_whitespace()).join(" ");
     assert!(
         text.contains("timers and threads of programs not explored"),
         "{text}"
