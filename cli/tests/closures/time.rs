@@ -274,6 +274,8 @@ async fn send_each_second(db: Database, work: Duration) -> Result<(), sqlx::Erro
     let mut interval = tokio::time::interval(Duration::from_secs(1));
     loop {
         tokio::select! {
+            // A random order of the branches would be a choice that depends on the seed.
+            biased;
             () = db.idle() => return Ok(()),
             _ = interval.tick() => send_next(&pool, work).await?,
         }
