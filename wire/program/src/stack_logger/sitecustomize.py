@@ -153,8 +153,10 @@ def is_own(metadata):
     if canonical(os.path.basename(metadata).partition("-")[0]) in DECLARED[0]:
         return True
     # PEP 610 defines this file. Conda keeps the one from the machine that has built a package.
+    origin = read_text(metadata + "/direct_url.json") or "{}"
     try:
-        is_local = "dir_info" in json.loads(read_text(metadata + "/direct_url.json") or "{}")
+        # A test may have replaced `json.loads` with a mock.
+        is_local = "dir_info" in json.JSONDecoder().decode(origin)
     except (TypeError, ValueError):
         return False
     return is_local and read_text(metadata + "/INSTALLER").strip() != "conda"
