@@ -150,8 +150,7 @@ def server_command(application):
     """Returns the command that serves an application, and the variables that it needs."""
     if application == "express":
         variables = {"NODE_PATH": str(node_modules())}
-        # Node.js starts much faster without `fetch`.
-        return ["node", "--no-experimental-fetch", "express_app.cjs"], variables
+        return ["node", "express_app.cjs"], variables
     if application == "fastapi":
         return [str(examples_python()), "fastapi_app.py"], {}
     return [sys.executable, f"{application}_app.py"], {}
