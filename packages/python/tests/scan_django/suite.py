@@ -85,7 +85,8 @@ class Threads(TransactionTestCase):
     def test_threaded(self):
         def send():
             self.client.post("/threaded")
-            connection.close()
+            # Django's own `close` does nothing for a database in memory.
+            connection.connection.close()
 
         thread = threading.Thread(target=send)
         thread.start()
