@@ -4,6 +4,7 @@
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity`, `network`, `files`, `ipc` and `sqlite` answer the calls.
+//! * `file_times` lets the times of files agree with the clock of a program on SQLite.
 //! * `monotonic` keeps the monotonic clock in shared memory, and `vdso` makes a program read it there.
 //! * `busy_wait` pauses a thread that keeps polling, so that the timers of other threads can expire.
 //! * `injection` makes a program execute system calls for the supervisor.
@@ -35,6 +36,7 @@ mod busy_wait;
 mod copies;
 mod elf;
 mod events;
+mod file_times;
 mod files;
 mod filter;
 mod frequency;
@@ -453,9 +455,7 @@ impl Supervisor {
     /// Returns the real time since the program has sent the latest request that a service has not
     /// answered yet, if there is one. Only requests over TCP are noticed.
     pub fn unanswered_for(&self) -> Option<Duration> {
-        let state = lock(&self.state);
-        let sockets = state.peer_sockets.iter();
-        sockets.filter_map(|socket| socket.unanswered_for()).min()
+        lock(&self.state).peer_sockets.unanswered_for()
     }
 }
 

@@ -15,7 +15,6 @@ use nix::unistd::Pid;
 
 use super::files::absolute_path;
 use super::listeners::{self, SocketId};
-use super::peers::PeerSocket;
 use super::tracer::{Answer, Call, OnExit, State};
 use crate::{Address, DNS_PORT, Network, REFUSALS_PER_TIMER, Target, sys};
 
@@ -207,9 +206,7 @@ impl State {
             && call.number == libc::SYS_connect
             && let Some(thread) = self.threads.get(&call.tid)
         {
-            let socket = PeerSocket::new(thread.process, call.args[0] as i32);
-            self.peer_sockets.retain(PeerSocket::is_open);
-            self.peer_sockets.extend(socket);
+            self.peer_sockets.add(thread.process, call.args[0] as i32);
         }
         match access {
             Access::Internal => {}

@@ -3,59 +3,76 @@
 //! A program that waits with a timeout looks like one that sleeps. The supervisor does not see its
 //! traffic, but the kernel knows for each TCP connection which side has sent data last.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::unistd::Pid;
 
+use super::tracer::descriptor_link;
 use crate::sys;
 
 /// The state of a connection that neither side has closed.
 const TCP_ESTABLISHED: u8 = 1;
 
-/// A TCP socket that a program has connected to a service.
-#[derive(Debug)]
-pub(super) struct PeerSocket {
-    process: Pid,
-    /// The target of the link in `/proc` of each descriptor for this socket.
-    identity: PathBuf,
+/// The sockets that each process of a program has connected to services. Some may have been closed since.
+///
+/// A socket is identified by the target of its links in `/proc`, because a shell moves it to another descriptor.
+#[derive(Debug, Default)]
+pub(super) struct PeerSockets(BTreeMap<Pid, BTreeSet<PathBuf>>);
+
+impl PeerSockets {
+    /// Adds a socket unless it is for UDP, and forgets the sockets that have been closed.
+    pub(super) fn add(&mut self, process: Pid, descriptor: i32) {
+        let link = descriptor_link(process, descriptor);
+        if !sys::is_udp_socket(&link) {
+            self.open_descriptors();
+            let sockets = self.0.entry(process).or_default();
+            sockets.extend(fs::read_link(link));
+        }
+    }
+
+    /// Returns a descriptor for each open socket, and forgets the other sockets. Reads the descriptors of
+    /// each process once.
+    fn open_descriptors(&mut self) -> Vec<(Pid, i32)> {
+        let mut open = Vec::new();
+        self.0.retain(|process, sockets| {
+            let mut unseen = std::mem::take(sockets);
+            let links = fs::read_dir(format!("/proc/{process}/fd"));
+            for link in links.into_iter().flatten().flatten() {
+                if let Ok(target) = fs::read_link(link.path())
+                    && unseen.remove(&target)
+                    && let Ok(descriptor) = link.file_name().to_string_lossy().parse()
+                {
+                    open.push((*process, descriptor));
+                    sockets.insert(target);
+                }
+            }
+            !sockets.is_empty()
+        });
+        open
+    }
+
+    /// Returns the real time since the program has last sent data on a TCP connection on which the service
+    /// has sent none since.
+    pub(super) fn unanswered_for(&mut self) -> Option<Duration> {
+        let open = self.open_descriptors().into_iter();
+        open.filter_map(unanswered_for).min()
+    }
 }
 
-impl PeerSocket {
-    pub(super) fn new(process: Pid, descriptor: i32) -> Option<PeerSocket> {
-        Some(PeerSocket {
-            process,
-            identity: fs::read_link(format!("/proc/{process}/fd/{descriptor}")).ok()?,
-        })
-    }
-
-    /// Returns a descriptor that the process has for the socket. A shell moves it to another number.
-    fn descriptor(&self) -> Option<i32> {
-        let links = fs::read_dir(format!("/proc/{}/fd", self.process)).ok()?;
-        let link = links
-            .flatten()
-            .find(|link| fs::read_link(link.path()).is_ok_and(|target| target == self.identity))?;
-        link.file_name().to_str()?.parse().ok()
-    }
-
-    pub(super) fn is_open(&self) -> bool {
-        self.descriptor().is_some()
-    }
-
-    /// Returns the real time since the program has last sent data, if the service has sent none since.
-    pub(super) fn unanswered_for(&self) -> Option<Duration> {
-        let socket = sys::copy_descriptor(self.process, self.descriptor()?).ok()?;
-        let info = sys::tcp_info(&socket).ok()?;
-        let traffic = Traffic {
-            sent_ms_ago: info[11],
-            received_ms_ago: info[13],
-            segments_received: info[38],
-            segments_sent: info[39],
-        };
-        (info[0].to_ne_bytes()[0] == TCP_ESTABLISHED && traffic.is_unanswered())
-            .then(|| Duration::from_millis(traffic.sent_ms_ago.into()))
-    }
+fn unanswered_for((process, descriptor): (Pid, i32)) -> Option<Duration> {
+    let socket = sys::copy_descriptor(process, descriptor).ok()?;
+    let info = sys::tcp_info(&socket).ok()?;
+    let traffic = Traffic {
+        sent_ms_ago: info[11],
+        received_ms_ago: info[13],
+        segments_received: info[38],
+        segments_sent: info[39],
+    };
+    (info[0].to_ne_bytes()[0] == TCP_ESTABLISHED && traffic.is_unanswered())
+        .then(|| Duration::from_millis(traffic.sent_ms_ago.into()))
 }
 
 /// The data that has been sent and received on a connection.
@@ -91,19 +108,24 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut service, _) = listener.accept().unwrap();
-        let socket = PeerSocket::new(Pid::this(), client.as_raw_fd()).unwrap();
-        assert_eq!(socket.unanswered_for(), None);
+        let mut sockets = PeerSockets::default();
+ sockets.add(Pid::this(), client.as_raw_fd());
+        assert_eq!(sockets.unanswered_for(), None);
         for _ in 0..2 {
             client.write_all(b"?").unwrap();
             service.read_exact(&mut [0]).unwrap();
             // A container may forbid copying a descriptor.
             let can_copy = sys::copy_descriptor(Pid::this(), client.as_raw_fd()).is_ok();
-            assert_eq!(socket.unanswered_for().is_some(), can_copy);
+            assert_eq!(sockets.unanswered_for().is_some(), can_copy);
             service.write_all(b"!").unwrap();
             client.read_exact(&mut [0]).unwrap();
-            assert_eq!(socket.unanswered_for(), None);
+            assert_eq!(sockets.unanswered_for(), None);
         }
+        let moved = client.try_clone().unwrap();
         drop(client);
-        assert!(!socket.is_open());
+        assert_eq!(sockets.open_descriptors(), [(Pid::this(), moved.as_raw_fd())]);
+        drop(moved);
+        assert_eq!(sockets.open_descriptors(), []);
+        assert!(sockets.0.is_empty());
     }
 }

@@ -31,7 +31,7 @@ use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
-use super::peers::PeerSocket;
+use super::peers::PeerSockets;
 use super::redirect::{self, Listing, Redirection};
 use super::sleepers::F_SETOWN_EX;
 use super::sqlite::separate_connection;
@@ -137,6 +137,8 @@ pub(super) enum OnExit {
     /// The call was an `fstat` on the SQLite database. The device number in its result is to be
     /// replaced, so that SQLite does not share locks between the connections of one process.
     SeparateConnection,
+    /// The call was a `stat`, whose result is to get the [virtual times](super::file_times) of its file.
+    ReplaceFileTimes,
 }
 
 #[derive(Debug)]
@@ -196,8 +198,7 @@ pub(super) struct State {
     pub(super) stops_at_executions: bool,
     /// The Unix sockets that the program has bound.
     pub(super) own_sockets: BTreeSet<SocketId>,
-    /// The sockets that the program has connected to services. Some may have been closed since.
-    pub(super) peer_sockets: Vec<PeerSocket>,
+    pub(super) peer_sockets: PeerSockets,
     /// Whether the program has finished starting, as declared by
     /// [`Supervisor::begin_work`](super::Supervisor::begin_work). Only from then on does a denied
     /// change count as essential to the program's work.
@@ -286,7 +287,7 @@ impl State {
             listings: BTreeMap::new(),
             stops_at_executions: false,
             own_sockets: BTreeSet::new(),
-            peer_sockets: Vec::new(),
+            peer_sockets: PeerSockets::default(),
             is_working: false,
             recent_refusals: 0,
             releases_children: false,
@@ -641,6 +642,12 @@ impl State {
             }
             OnExit::Repeat => return repeat(),
             OnExit::SeparateConnection => separate_connection(&call, result),
+            OnExit::ReplaceFileTimes => {
+                if result == 0 {
+                    let _ = self.replace_file_times(&call);
+                }
+                result
+            }
             OnExit::RestoreAddress(bytes, length) => {
                 if self.overwritten_address(&call).is_none() {
                     let _ = call.memory().write(call.args[1], &bytes[..length]);
