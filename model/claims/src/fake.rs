@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -13,6 +13,8 @@ use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Host, QueryResult, Row, Session,
     Task, Value,
 };
+
+use crate::claim::HostPool;
 
 /// A call to the fake server: a statement, or the opening or closing of a session.
 #[derive(Clone, Debug)]
@@ -88,6 +90,19 @@ impl FakeHost {
         FakeHost {
             state: Arc::new(Mutex::new(state)),
             responder: Arc::new(Mutex::new(Box::new(move |call| responder(call).into()))),
+        }
+    }
+
+    /// Returns an underlying pool that keeps no connection, and that no other test shares.
+    pub(crate) fn host_pool() -> HostPool<FakeHost> {
+        static CREATED: AtomicUsize = AtomicUsize::new(0);
+        HostPool {
+            recycle: drop,
+            record_unlocked: |_| {},
+            is_exhausted: |_| false,
+            is_reusable: |_, _| true,
+            connect_outside: |host| Box::pin(host.connect()),
+            identity: CREATED.fetch_add(1, Ordering::Relaxed).to_string().into(),
         }
     }
 

@@ -124,12 +124,19 @@ mod sealed {
             if job.attempt().is_some_and(|attempt| policy.forbids(attempt)) {
                 return Err(JobError::permanent("the job has used up its attempts"));
             }
+            if policy.timeout.is_some() {
+                tx.expect_timeout();
+            }
             let host = tx.host().clone();
             let handled = catch_panic(async { self.handle(job, tx).await });
-            match policy.timeout {
-                Some(timeout) => host.timeout(timeout, handled).await??,
-                None => handled.await?,
+            let ended = match policy.timeout {
+                Some(timeout) => host.timeout(timeout, handled).await,
+                None => Ok(handled.await),
+            };
+            if ended.is_err() {
+                tx.stop_statement().await;
             }
+            ended??;
             Ok(Settlement::Ack)
         }
 

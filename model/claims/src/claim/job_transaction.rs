@@ -6,10 +6,12 @@ use rowlock_codec::command::leading_tokens;
 use rowlock_model::{BatchResult, DbError, Dialect, Host, Isolation, QueryResult, Session, Value};
 
 use super::Mutation;
+use super::cancel::ServerSession;
 use super::error::ClaimError;
 use super::pool::{Pool, Pooled};
 use super::settle::{Settlement, send_settlement};
 use super::sql::{Params, Statement};
+use crate::retry::Begin;
 use crate::watch::{Watch, rolled_back};
 
 /// The statement that marks the transaction before a driver's own connection is lent to a handler.
@@ -41,6 +43,9 @@ pub struct JobTransaction<H: Host> {
     has_savepoint: bool,
     /// How long the handler's next statement may wait for its reply.
     limit: Option<Duration>,
+    /// The query for `server_session`, if the handler's statements may have to be canceled.
+    session_query: Option<&'static str>,
+    server_session: Option<ServerSession>,
     mutation: Option<Mutation>,
 }
 
@@ -72,6 +77,8 @@ impl<H: Host> JobTransaction<H> {
             was_lent: false,
             has_savepoint: false,
             limit: None,
+            session_query: None,
+            server_session: None,
             mutation,
         }
     }
@@ -126,7 +133,63 @@ impl<H: Host> JobTransaction<H> {
             Some(connection) => connection,
             none => none.insert(self.pool.acquire_for_handler().await?),
         };
-        connection.begin(isolation).await
+        let Some(query) = self.session_query else {
+            return connection.begin(isolation).await;
+        };
+        let begin = Begin::new(self.dialect, isolation);
+        let begin = begin.sql();
+        // Above READ COMMITTED, the query would take PostgreSQL's snapshot ahead of the handler.
+        let script = match (self.dialect, isolation) {
+            (Dialect::Postgres, level) if level != Some(Isolation::ReadCommitted) => {
+                format!("BEGIN; {query}; COMMIT; {begin}")
+            }
+            _ => format!("{begin}; {query}"),
+        };
+        self.identify_session("begin", &script).await
+    }
+
+    /// Prepares for [`stop_statement`](Self::stop_statement). This must precede the request that begins
+    /// the transaction, or that [sets the savepoint](Self::set_savepoint) for the handler.
+    pub(super) fn expect_timeout(&mut self) {
+        self.session_query = self
+            .pool
+            .connect_outside()
+            .and(ServerSession::query(self.dialect));
+    }
+
+    /// Sends `savepoint`, after which the handler's part of a claim's transaction begins.
+    pub(super) async fn set_savepoint(&mut self, savepoint: &str) -> Result<(), ClaimError> {
+        let saved = match self.session_query {
+            Some(query) => {
+                let script = format!("{savepoint}; {query}");
+                self.identify_session("savepoint", &script).await
+            }
+            None => self
+                .pooled()?
+                .control("savepoint", savepoint)
+                .await
+                .map(drop),
+        };
+        saved.map_err(ClaimError::Database)
+    }
+
+    /// Sends `script`, whose only query is that for the session on the server.
+    async fn identify_session(&mut self, step: &str, script: &str) -> Result<(), DbError> {
+        let connection = self.connection.as_mut().ok_or_else(rolled_back)?;
+        let host = self.pool.host();
+        host.name_step(step);
+        let batch = connection.own().batch_execute(script).await?;
+        let read = |reply| ServerSession::read(reply, host.now_micros());
+        self.server_session = batch.replies.iter().find_map(read);
+        batch.error.map_or(Ok(()), Err)
+    }
+
+    /// Ends the statement that a handler may have left running when its future was dropped.
+    pub(super) async fn stop_statement(&mut self) {
+        if let (Some(session), Some(connection)) = (self.server_session, &mut self.connection) {
+            // This future is large, and rarely needed.
+            Box::pin(session.stop(&self.pool, connection)).await;
+        }
     }
 
     /// Prepares for statements that this type cannot see, and returns the session. If the second

@@ -20,6 +20,7 @@
 
 mod batch;
 mod delivery;
+mod distinct;
 mod rounds;
 
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use tracing::warn;
 use super::Mutation;
 use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
+use super::keys::KeyGuard;
 use super::pool::{Pool, Pooled};
 use super::queue_key;
 use super::settle::{Job, begin, commit, roll_back, sort_in_claim_order};
@@ -40,7 +42,7 @@ use super::statements::{
     has_refused_rounding,
 };
 use super::table::{ClaimStrategy, Table};
-use super::token::{Clock, Expiries, LeaseDuration, Token, TokenRule};
+use super::token::{Clock, Expiries, LeaseDuration, Token, TokenRule, first_fence};
 use super::trace::{self, claim_span, traced};
 use super::version::Version;
 use crate::sync::Lock;
@@ -93,6 +95,8 @@ pub(super) struct Shared<H: Host> {
     table: Table,
     sql_options: SqlOptions,
     fence: Option<Arc<str>>,
+    /// The `fence` column, if claims [start it](first_fence) at another value than 0.
+    started_fence: Option<Arc<str>>,
     closed: Lock<bool>,
     /// Whether the lease column has been found to round [signed](Expiries::Signed) expiries.
     rounds_expiries: Lock<bool>,
@@ -105,6 +109,11 @@ impl<H: Host> Shared<H> {
     pub(super) fn params(&self, now_micros: i64) -> Params {
         Params {
             expiry_micros: self.expiries.of_claim(self.options.lease, now_micros),
+            first_fence: match self.expiries {
+                // A single statement fails unless the lease column keeps the signature.
+                Expiries::Signed { .. } => 0,
+                _ => first_fence(now_micros),
+            },
             lease_micros: self.options.lease.as_micros(),
             queue_key: self.sql_options.fifo.map(|_| queue_key(&self.table)),
             ..Params::new(&self.table, self.dialect, now_micros)
@@ -122,12 +131,19 @@ impl<H: Host> Shared<H> {
             jobs = sort_in_claim_order(jobs, &self.table);
         }
         let column = self.table.locked_until.as_ref();
-        let leased = |job: Job| {
+        let leased = |mut job: Job| {
+            if let Some(fence) = &self.started_fence {
+                job.start_fence(fence, params.first_fence);
+            }
             let mut token = self.expiries.narrow(job.token(params.expiry_micros));
             if let Some(value) = column.and_then(|column| job.get(column)) {
                 token = token.stored(stored_expiry(value)?);
             }
-            Ok((job, token))
+            Ok(Leased {
+                job,
+                token,
+                registration: None,
+            })
         };
         jobs.into_iter().map(leased).collect()
     }
@@ -156,7 +172,12 @@ impl<H: Host> Shared<H> {
 }
 
 /// A claimed job, and the token of its lease.
-type Leased = (Job, Token);
+struct Leased {
+    job: Job,
+    token: Token,
+    /// Keeps the other claims of this process from using the same id and counter; see [`distinct`].
+    registration: Option<KeyGuard>,
+}
 
 /// Returns the time in a value of the lease column, in microseconds.
 pub(super) fn stored_expiry(value: &Value) -> Result<i64, ClaimError> {
@@ -192,12 +213,12 @@ impl<H: Host> Lease<H> {
         };
         let statements = LeaseStatements::new(dialect, &table, sql_options)?;
         let fence = fence_column(&table, options.token)?.cloned();
+        let builder = SqlBuilder::new(dialect, &table, sql_options)?;
+        let started_fence = builder.started_fence().cloned();
         let expiries = match (options.token, options.clock) {
             (TokenRule::Expiry, _) => Expiries::WholeSeconds,
             (_, Clock::Database) => Expiries::ByServer,
-            _ if SqlBuilder::new(dialect, &table, sql_options)?.signs_expiries() => {
-                Expiries::signed(&pool.host().process_name())
-            }
+            _ if builder.signs_expiries() => Expiries::signed(&pool.host().process_name()),
             _ => Expiries::Ordered,
         };
         let shared = Arc::new(Shared {
@@ -210,6 +231,7 @@ impl<H: Host> Lease<H> {
             table,
             sql_options,
             fence,
+            started_fence,
             closed: Lock::new(false),
             rounds_expiries: Lock::new(false),
             version: Lock::default(),
@@ -284,7 +306,8 @@ impl<H: Host> Lease<H> {
         let shared = &self.shared;
         let host = shared.pool.host();
         let now = params.now_micros;
-        let deliver = |(job, token): Leased| {
+        let deliver = |leased: Leased| {
+            let (job, token) = (leased.job, leased.token);
             let slot = shared.slots.insert(job.id().clone(), token);
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let until = Value::Int(token.expiry_micros);
@@ -294,6 +317,7 @@ impl<H: Host> Lease<H> {
                 shared: Arc::clone(shared),
                 job,
                 slot,
+                registration: leased.registration,
                 unsettled: true,
             }
         };
@@ -344,6 +368,7 @@ impl<H: Host> Lease<H> {
         let shared = &self.shared;
         let mut params = Params {
             may_round: true,
+            first_fence: first_fence(params.now_micros),
             ..params.clone()
         };
         let selected = self.select_rows(session, &params).await;
@@ -356,10 +381,14 @@ impl<H: Host> Lease<H> {
         {
             let now_micros = shared.pool.host().now_micros();
             params.expiry_micros = shared.expiries.of_claim(shared.options.lease, now_micros);
+            params.first_fence = first_fence(now_micros);
+        }
+        if shared.has_tiny_fence(&selected) {
+            params.first_fence = 0;
         }
         let params = &params;
         let mut jobs = shared.leased_jobs(&selected, params)?;
-        if let Some(&(_, token)) = jobs.first()
+        if let Some(&Leased { token, .. }) = jobs.first()
             && shared.has_lost_signature(token)
         {
             shared.rounds_expiries.with(|rounds| *rounds = true);
@@ -377,6 +406,7 @@ impl<H: Host> Lease<H> {
             }
             self.read_expiry(session, &mut jobs).await?;
         }
+        shared.register(session, &mut jobs).await?;
         match commit(session).await {
             Ok(()) => {}
             Err(ClaimError::Ambiguous { error, .. }) => {
@@ -407,7 +437,7 @@ impl<H: Host> Lease<H> {
         jobs: &[Leased],
     ) -> Result<u64, ClaimError> {
         self.shared.pool.host().name_step("stamp");
-        let args = stamp.bind(params, jobs.iter().map(|(job, _)| job.id().clone()));
+        let args = stamp.bind(params, jobs.iter().map(|leased| leased.job.id().clone()));
         let result = session.own().execute(&stamp.sql(jobs.len()), &args).await;
         let affected = result.map_err(ClaimError::Database)?.affected;
         let rows = jobs.len() as u64;
@@ -428,7 +458,7 @@ impl<H: Host> Lease<H> {
         session: &mut Pooled<H>,
         jobs: &mut [Leased],
     ) -> Result<(), ClaimError> {
-        let (Some(read), Some((job, _))) =
+        let (Some(read), Some(Leased { job, .. })) =
             (&self.shared.statements.renewal.read_expiry, jobs.first())
         else {
             return Ok(());
@@ -440,7 +470,7 @@ impl<H: Host> Lease<H> {
         let result = session.exec("read-lease", read, &params).await;
         let result = result.map_err(ClaimError::Database)?;
         let expiry_micros = stored_expiry(result.scalar().unwrap_or(&Value::Null))?;
-        for (_, token) in jobs {
+        for Leased { token, .. } in jobs {
             *token = token.stored(expiry_micros);
         }
         Ok(())

@@ -27,6 +27,7 @@
 //! Rowlock's own scenarios call that loop.
 
 mod advisory;
+mod cancel;
 mod error;
 mod handler;
 mod heartbeat;
@@ -63,7 +64,7 @@ pub use lease::{Lease, LeaseDelivery, LeaseOptions};
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
 pub use policy::{JobError, JobPolicy};
-#[cfg(feature = "_sqlx")]
+#[cfg(any(test, feature = "_sqlx"))]
 pub(crate) use pool::HostPool;
 pub use pool::{Pool, Pooled};
 pub use row_lock::{ClaimIsolation, RowLock, RowLockBatch, RowLockOptions};

@@ -23,7 +23,7 @@ pub struct JobPolicy {
     pub max_backoff: Duration,
     /// The time after which the handler's future is dropped and the attempt fails, or `None` for no
     /// limit. Defaults to ten minutes. This also ends a statement of the handler whose server has
-    /// vanished.
+    /// vanished. On a sqlx pool, a statement that still runs a second later is canceled.
     pub timeout: Option<Duration>,
     /// The isolation level of the handler's transaction, or `None` for the session's default.
     /// Defaults to READ COMMITTED. The row-lock strategy uses the level of its claim instead.

@@ -1,6 +1,7 @@
 //! A minimal connection pool.
 
 use std::ops::{Deref, DerefMut};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ struct Inner<H: Host> {
     /// The permits for the transactions of handlers, which must leave a connection for the heartbeat.
     handler_permits: Semaphore,
     keys: KeyTable,
+    claims: KeyTable,
     idle: Lock<Vec<H::Session>>,
     host_pool: Option<HostPool<H>>,
 }
@@ -53,7 +55,15 @@ pub(crate) struct HostPool<H: Host> {
     pub(crate) is_exhausted: fn(&H) -> bool,
     /// Returns whether a connection may be used again without passing through the underlying pool.
     pub(crate) is_reusable: fn(&H, &H::Session) -> bool,
+    /// Opens a connection outside the underlying pool, which may have none to spare.
+    pub(crate) connect_outside: fn(&H) -> Connecting<'_, H>,
+    /// A name that all pools of this process have if they connect in the same way.
+    pub(crate) identity: Arc<str>,
 }
+
+/// The future that opens a connection.
+pub(crate) type Connecting<'a, H> =
+    Pin<Box<dyn Future<Output = Result<<H as Host>::Session, DbError>> + Send + 'a>>;
 
 impl<H: Host> std::fmt::Debug for Inner<H> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -75,6 +85,10 @@ impl<H: Host> Pool<H> {
                 keys: host
                     .database_identity()
                     .map(KeyTable::of_database)
+                    .unwrap_or_default(),
+                claims: host_pool
+                    .as_ref()
+                    .map(|pool| KeyTable::of_database(Arc::clone(&pool.identity)))
                     .unwrap_or_default(),
                 host,
                 permits: Semaphore::new(max.max(1)),
@@ -126,6 +140,16 @@ impl<H: Host> Pool<H> {
     /// Returns the advisory keys that are locked in memory on this pool's database.
     pub(super) fn keys(&self) -> &KeyTable {
         &self.inner.keys
+    }
+
+    /// Returns the table in which the lease queues of this process register their claims.
+    pub(super) fn claims(&self) -> &KeyTable {
+        &self.inner.claims
+    }
+
+    /// Returns the function that opens a connection beyond the limit of the pool, if there is one.
+    pub(super) fn connect_outside(&self) -> Option<fn(&H) -> Connecting<'_, H>> {
+        Some(self.inner.host_pool.as_ref()?.connect_outside)
     }
 
     /// Returns a connection, or `None` if that would require waiting for one to be released.
@@ -341,10 +365,8 @@ mod tests {
     ) -> (usize, usize) {
         let host = FakeHost::new(0, |_: &Call| Ok(QueryResult::default()));
         let host_pool = HostPool {
-            recycle: drop,
-            record_unlocked: |_| {},
-            is_exhausted: |_| false,
             is_reusable,
+            ..FakeHost::host_pool()
         };
         let pool = Pool::with_host_pool(host.clone(), 2, Some(host_pool));
         host.run(async {

@@ -110,6 +110,8 @@ struct Wanted {
     ids: Ids,
     /// Whether the handler's writes are rolled back unless its job is acknowledged.
     undoes: bool,
+    /// Whether that handler has a time limit.
+    has_timeout: bool,
 }
 
 /// The ids of the rows that a claim may take.
@@ -194,6 +196,7 @@ impl<H: Host> RowLock<H> {
             limit,
             ids: Ids::All,
             undoes: self.shared.options.undo_unless_acked,
+            has_timeout: false,
         };
         traced(span, self.claim_jobs(wanted, None)).await
     }
@@ -296,8 +299,10 @@ impl<H: Host> RowLock<H> {
             trace::emit(shared.pool.host(), "claimed", &params);
         }
         if wanted.undoes && !jobs.is_empty() {
-            let saved = open.tx.pooled()?.control("savepoint", SAVEPOINT).await;
-            saved.map_err(ClaimError::Database)?;
+            if wanted.has_timeout {
+                open.tx.expect_timeout();
+            }
+            open.tx.set_savepoint(SAVEPOINT).await?;
         }
         Ok(jobs)
     }

@@ -106,6 +106,19 @@ impl Job {
         )
     }
 
+    /// Records that the claim has started the fencing counter in `column` at `first`, if that was 0.
+    pub(super) fn start_fence(&mut self, column: &str, first: i64) {
+        if self.fence == Some(0) {
+            self.fence = Some(first);
+            let values = self.columns.iter().zip(self.row.iter());
+            let values = values.map(|(other, value)| match &*other.name {
+                name if name == column => Value::Int(first),
+                _ => value.clone(),
+            });
+            self.row = values.collect();
+        }
+    }
+
     /// Builds one job per row of a query result, preserving the order.
     pub(super) fn from_result(
         result: &QueryResult,

@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Dialect, QueryResult, Session, Value};
 
 use super::settle::Settlement;
 use super::table::{Table, TimestampType};
-use super::token::Token;
+use super::token::{Token, round_down};
 use crate::REPLY_LIMIT;
 
 /// The meaning of a statement parameter.
@@ -19,6 +19,8 @@ pub(super) enum Arg {
     Expiry,
     /// Whether a claim accepts that the lease column rounds its expiry.
     MayRound,
+    /// The value at which a claim starts the `fence` column of a new row.
+    FirstFence,
     /// The lease duration, as an interval.
     Lease,
     /// The lease duration, in microseconds.
@@ -66,6 +68,8 @@ pub(super) enum TokenPart {
     Earliest,
     /// The highest expiry that the row can have. It identifies the claim if there is no counter.
     Latest,
+    /// The text of the highest expiry with all its digits, or null unless the row is known to have it.
+    Digits,
 }
 
 /// A SQL statement and the meaning of each of its placeholders, in order.
@@ -86,6 +90,7 @@ pub(super) struct Params {
     pub(super) now_micros: i64,
     pub(super) expiry_micros: i64,
     pub(super) may_round: bool,
+    pub(super) first_fence: i64,
     pub(super) lease_micros: i64,
     pub(super) retry_in_micros: i64,
     pub(super) group: Option<Value>,
@@ -122,6 +127,15 @@ impl Params {
             TokenPart::Fence => token.fence.map_or(Value::Null, Value::Int),
             TokenPart::Earliest => self.timestamp(token.earliest_micros),
             TokenPart::Latest => self.timestamp(token.latest_micros),
+            TokenPart::Digits if token.has_latest => {
+                let second = round_down(token.latest_micros);
+                let fraction = token.latest_micros - second;
+                Value::text(match self.timestamp_type {
+                    TimestampType::Microseconds => token.latest_micros.to_string(),
+                    _ => format!("{}.{fraction:06}", Value::Timestamp(second)),
+                })
+            }
+            TokenPart::Digits => Value::Null,
         }
     }
 
@@ -151,6 +165,7 @@ impl Params {
             Arg::Now => self.timestamp(self.now_micros),
             Arg::Expiry => self.timestamp(self.expiry_micros),
             Arg::MayRound => Value::Bool(self.may_round),
+            Arg::FirstFence => Value::Int(self.first_fence),
             Arg::Lease => interval(self.lease_micros),
             Arg::LeaseMicros => Value::Int(self.lease_micros),
             Arg::Group => self.group.clone().unwrap_or(Value::Null),

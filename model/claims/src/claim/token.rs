@@ -3,11 +3,17 @@
 //! A counter in the row tells the claims of that row apart, but starts afresh in a new row with the
 //! same id. A fencing token therefore also has the expiry that the row has while the claim lasts.
 //! [`Expiries`] makes that value differ from the one that a claim of a new row writes.
+//!
+//! That needs the fraction of the expiry if other code replaces a row whose lease is running. In case
+//! the lease column drops it, a `fence` column [starts at that fraction](first_fence) instead of 0.
 
 use std::time::Duration;
 
 /// Microseconds per second.
 const SECOND: i64 = 1_000_000;
+
+/// The number of steps into which an ordered expiry and a first fence divide a second.
+const STEPS_PER_SECOND: i64 = 5_i64.pow(6);
 
 /// The limit on the signature in [`Expiries::Signed`], in microseconds.
 const MAX_SIGNATURE: i64 = 997;
@@ -58,6 +64,8 @@ pub struct Token {
     /// The lowest and the highest value that the row's expiry can have while the claim lasts.
     pub(super) earliest_micros: i64,
     pub(super) latest_micros: i64,
+    /// Whether the row is known to have the highest value, apart from digits that its column drops.
+    pub(super) has_latest: bool,
 }
 
 impl Token {
@@ -69,6 +77,7 @@ impl Token {
             fence,
             earliest_micros: round_down(expiry_micros),
             latest_micros: expiry_micros,
+            has_latest: true,
         }
     }
 
@@ -78,6 +87,7 @@ impl Token {
         Token {
             earliest_micros: stored_micros,
             latest_micros: stored_micros,
+            has_latest: true,
             ..self
         }
     }
@@ -93,6 +103,7 @@ impl Token {
         Token {
             earliest_micros: self.earliest_micros.max(new.earliest_micros),
             latest_micros: self.latest_micros.max(new.latest_micros),
+            has_latest: self.has_latest || new.latest_micros >= self.latest_micros,
             ..new
         }
     }
@@ -128,9 +139,10 @@ pub(super) enum Expiries {
     /// later claim writes a later expiry.
     ByServer,
     /// The worker reads its clock after it has locked the row, so a later claim writes a later expiry.
-    /// It does not learn how many digits the column has kept, so its token is a range. Two claims are
-    /// told apart if the first lease had expired, or if they are 64 microseconds apart in a column with
-    /// six digits.
+    /// It does not learn how many digits the column has kept, so its token is a range. A worker whose
+    /// clock is behind can write into that range, so the row's digits must also begin those that were
+    /// written. Two claims are told apart if the first lease had expired, or if they are 64 microseconds
+    /// apart in a column with six digits.
     Ordered,
     /// The worker claims with a single statement, which can arrive long after it has read its clock.
     /// Time then does not order the claims, so each expiry has a fraction of its own instead. That
@@ -216,6 +228,7 @@ impl Expiries {
         };
         Token {
             latest_micros: held.latest_micros.max(latest_micros),
+            has_latest: held.has_latest && latest_micros <= held.latest_micros,
             ..held
         }
     }
@@ -252,8 +265,7 @@ impl LeaseDuration {
     /// The fraction has only the digits 0 to 4. A column with less precision therefore never rounds
     /// it up, and the lease still ends within a second of its duration.
     pub(super) fn fenced_expiry(self, now_micros: i64) -> i64 {
-        const STEPS_PER_SECOND: i64 = 5_i64.pow(6);
-        let step = now_micros.rem_euclid(SECOND) / (SECOND / STEPS_PER_SECOND);
+        let step = step_in_second(now_micros);
         let digit = |place| step / 5_i64.pow(place) % 5 * 10_i64.pow(place);
         self.expiry(now_micros)
             .saturating_add((0..6).map(digit).sum())
@@ -270,6 +282,16 @@ impl LeaseDuration {
     }
 }
 
+/// Returns the value that a claim at `now_micros` puts in place of the 0 in the `fence` column of a new
+/// row, before it increments that. It is less than half of the limit of a `smallint`.
+pub(super) fn first_fence(now_micros: i64) -> i64 {
+    step_in_second(now_micros)
+}
+
+fn step_in_second(micros: i64) -> i64 {
+    micros.rem_euclid(SECOND) / (SECOND / STEPS_PER_SECOND)
+}
+
 /// Rounds a time in microseconds up to a whole second.
 fn round_up(micros: i64) -> i64 {
     match micros.rem_euclid(SECOND) {
@@ -279,6 +301,6 @@ fn round_up(micros: i64) -> i64 {
 }
 
 /// Rounds a time in microseconds down to a whole second.
-fn round_down(micros: i64) -> i64 {
+pub(super) fn round_down(micros: i64) -> i64 {
     micros.saturating_sub(micros.rem_euclid(SECOND))
 }

@@ -64,6 +64,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rowlock_model::{DbError, Dialect, Elapsed, Host, Session, Task, Value};
+use sha2::{Digest, Sha256};
+use sqlx::ConnectOptions;
 use sqlx::pool::PoolConnection;
 use tokio::sync::Semaphore;
 
@@ -148,8 +150,22 @@ impl<DB: Driver> SqlxHost<DB> {
             is_reusable: |host: &Self, session| {
                 session.is_reusable() && !host.pool.is_closed() && !host.is_exhausted()
             },
+            connect_outside: |host| Box::pin(host.connect_outside()),
+            // The options contain the password, so only their hash is kept.
+            identity: hex::encode(Sha256::digest(format!("{:?}", self.pool.connect_options())))
+                .into(),
         };
         Pool::with_host_pool(self.clone(), max, Some(host_pool))
+    }
+
+    /// Opens a connection with the options of the pool, but without its limit and its callbacks.
+    async fn connect_outside(&self) -> Result<SqlxSession<DB>, DbError> {
+        let connection = self.pool.connect_options().connect().await;
+        let connection = connection.map_err(driver::convert_error::<DB>)?;
+        Ok(SqlxSession::new(
+            Connection::Detached(connection, None),
+            self,
+        ))
     }
 
     async fn acquire(&self) -> Result<PoolConnection<DB>, DbError> {
@@ -188,7 +204,7 @@ impl<DB: Driver> Host for SqlxHost<DB> {
         };
         let connection = self.acquire().await?.detach();
         Ok(SqlxSession::new(
-            Connection::Detached(connection, permit),
+            Connection::Detached(connection, Some(permit)),
             self,
         ))
     }

@@ -32,8 +32,8 @@ const MAX_UNCHECKED: Duration = Duration::from_secs(1);
 /// A connection that the sqlx pool has opened.
 pub(super) enum Connection<DB: Driver> {
     Pooled(PoolConnection<DB>),
-    /// A connection that no longer belongs to the pool, with the permit that limits their number.
-    Detached(DB::Connection, OwnedSemaphorePermit),
+    /// A connection that does not belong to the pool, with any permit that limits their number.
+    Detached(DB::Connection, Option<OwnedSemaphorePermit>),
 }
 
 impl<DB: Driver> std::fmt::Debug for Connection<DB> {

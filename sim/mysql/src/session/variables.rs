@@ -177,6 +177,7 @@ const VARIABLES: &[VariableDef] = {
         define("pseudo_thread_id", Number, Session, ReadOnly, same("0")),
         define("read_buffer_size", Number, Both, Harmless(BUFFER), same("131072")),
         define("read_only", Bool, Global, DefaultOnly, same("OFF")),
+        define("server_id", Number, Global, DefaultOnly, same("1")),
         define("sort_buffer_size", Number, Both, Harmless(BUFFER),
             [Some("262144"), Some("2097152")]),
         define("sql_auto_is_null", Bool, Both, DefaultOnly, same("OFF")),

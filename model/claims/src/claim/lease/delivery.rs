@@ -9,6 +9,7 @@ use crate::claim::Mutation;
 use crate::claim::error::{ClaimError, Phase};
 use crate::claim::handler::{AnyHandler, Handled, handle_and_commit, isolation};
 use crate::claim::job_transaction::JobTransaction;
+use crate::claim::keys::KeyGuard;
 use crate::claim::settle::{Job, Settlement, run_settlement, send_settlement};
 use crate::claim::slot::{Settling, SlotKey};
 use crate::claim::sql::Params;
@@ -68,6 +69,8 @@ pub struct LeaseDelivery<H: Host> {
     pub(super) shared: Arc<Shared<H>>,
     pub(super) job: Job,
     pub(super) slot: SlotKey,
+    /// Is kept for as long as a statement may be sent with the token of this claim.
+    pub(super) registration: Option<KeyGuard>,
     /// Whether the job still needs an outcome. False once one was stored, or may have been stored
     /// before the connection was lost, and after `forget`.
     pub(super) unsettled: bool,
@@ -297,6 +300,7 @@ impl<H: Host> LeaseDelivery<H> {
         }
         settling.done();
         self.unsettled = false;
+        self.registration = None;
         match result {
             Ok(rows @ 2..) => Err(ClaimError::unexpected_row_count(rows)),
             Ok(_) => Ok(()),
@@ -335,7 +339,7 @@ impl<H: Host> Drop for LeaseDelivery<H> {
             "left",
             &[self.job.id().clone(), Value::from("release")],
         );
-        host.spawn(release(shared, slot));
+        host.spawn(release(shared, slot, self.registration.take()));
     }
 }
 
@@ -349,7 +353,7 @@ impl<H: Host> std::fmt::Debug for LeaseDelivery<H> {
 
 /// Releases the lease of a claimed job that was dropped without an outcome, so that the job can be
 /// claimed again at once. If this fails, the row becomes claimable when its lease expires.
-async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey) {
+async fn release<H: Host>(shared: Arc<Shared<H>>, slot: SlotKey, _registration: Option<KeyGuard>) {
     let Ok(settling) = shared.slots.begin_settle(slot).await else {
         return shared.slots.free(slot);
     };

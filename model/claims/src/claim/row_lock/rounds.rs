@@ -65,6 +65,9 @@ impl<H: Host> JobQueue for RowLock<H> {
                 limit,
                 ids: pass.after().map_or(Ids::All, Ids::After),
                 undoes: is_transactional || shared.options.undo_unless_acked,
+                has_timeout: handler
+                    .job_policy()
+                    .is_some_and(|policy| policy.timeout.is_some()),
             };
             let claim = self.claim_jobs(wanted, begun.take());
             let mut batch = match traced(span, claim).await? {
@@ -135,6 +138,7 @@ impl<H: Host> RowLock<H> {
             limit: 1,
             ids: Ids::Only(job.id().clone()),
             undoes: false,
+            has_timeout: false,
         };
         // Another worker may have taken the job meanwhile, or its id may belong to a new one.
         match self.claim_jobs(wanted, None).await? {

@@ -87,22 +87,43 @@ impl SqlBuilder<'_> {
             w.raw(" AS CHAR)");
         };
         text(w.raw("IF(CHAR_LENGTH("));
-        w.raw(") <= 64");
+        w.raw(") <= 64 AND (");
+        Self::unless_single_bytes(w, parts);
         if self.dialect == Dialect::MySql {
             // MySQL keeps lock names in utf8mb3, in which a character of four bytes becomes `?`.
-            text(w.raw(" AND LENGTH(CONVERT("));
+            text(w.raw("LENGTH(CONVERT("));
             text(w.raw(" USING utf8mb3)) = LENGTH("));
             w.raw(")");
         } else {
             // MariaDB accepts the bytes of a surrogate as text, which a client cannot decode.
-            text(w.raw(" AND HEX("));
+            text(w.raw("HEX("));
             w.raw(") NOT REGEXP '^(..)*ED[AB]'");
         }
-        text(w.raw(", "));
+        text(w.raw("), "));
         text(w.raw(", COALESCE(SHA2("));
         // On MySQL, the text is null if a binary key is not valid UTF-8.
         bytes(w.raw(", 256), SHA2("));
         w.raw(", 256)))");
+    }
+
+    /// Writes a condition, followed by `OR`, that holds if each character of a key has one byte. It
+    /// spares the usual keys the costlier test that follows it, for each row that a claim passes.
+    fn unless_single_bytes(w: &mut SqlWriter, parts: &[KeyPart]) {
+        let mut columns = Vec::new();
+        for part in parts {
+            match part {
+                KeyPart::Text(text) if text.is_ascii() => {}
+                KeyPart::Text(_) => return,
+                KeyPart::Column(column) => columns.push(column),
+            }
+        }
+        w.list(" AND ", &columns, |w, column| {
+            w.raw("LENGTH(").ident(column).raw(") = CHAR_LENGTH(CAST(");
+            w.ident(column).raw(" AS CHAR))");
+        });
+        if !columns.is_empty() {
+            w.raw(" OR ");
+        }
     }
 
     /// Writes a query for the id and lock name of claimable rows, without its `ORDER BY`.

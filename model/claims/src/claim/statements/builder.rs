@@ -114,11 +114,21 @@ impl<'t> SqlBuilder<'t> {
             && !self.is_innodb()
     }
 
+    /// Returns whether the lease column is a timestamp, which may have fewer than six digits.
+    pub(super) fn has_timestamps(&self) -> bool {
+        self.timestamp_type != TimestampType::Microseconds
+    }
+
+    /// Returns the `fence` column if claims start it at [`Arg::FirstFence`].
+    pub(in crate::claim) fn started_fence(&self) -> Option<&'t Arc<str>> {
+        self.fence
+            .filter(|fence| self.table.fence.as_ref() == Some(fence) && self.has_timestamps())
+    }
+
     /// Returns the lease column if it may round a signed expiry, as a timestamp of PostgreSQL may.
     pub(super) fn roundable_expiry(&self) -> Option<&'t Arc<str>> {
-        let is_timestamp = self.timestamp_type != TimestampType::Microseconds;
         let column = self.table.locked_until.as_ref();
-        column.filter(|_| self.signs_expiries() && is_timestamp)
+        column.filter(|_| self.signs_expiries() && self.has_timestamps())
     }
 
     /// Returns the lease column if a claim returns its new value, because the worker does not know it.
@@ -404,6 +414,11 @@ impl<'t> SqlBuilder<'t> {
             w.arg(held(TokenPart::Earliest))
                 .raw(" AND ")
                 .arg(held(TokenPart::Latest));
+            if self.options.clock == Clock::Host {
+                w.raw(" AND COALESCE(LOCATE(TRIM(TRAILING '0' FROM ");
+                w.ident(lease).raw("), ").arg(held(TokenPart::Digits));
+                w.raw("), 1) = 1");
+            }
         }
     }
 }

@@ -173,8 +173,29 @@ impl SqlBuilder<'_> {
         self.expiry(w);
         for column in self.counter_columns() {
             w.raw(", ").ident(column).raw(" = ");
-            w.column("target", column).raw(" + 1");
+            if Some(column) == self.started_fence() {
+                w.raw("CASE WHEN ").column("target", column);
+                w.raw(" = 0 THEN ").arg(Arg::FirstFence).raw(" ELSE ");
+                w.column("target", column).raw(" END + 1");
+            } else {
+                w.column("target", column).raw(" + 1");
+            }
         }
+    }
+
+    /// Builds the statement that increments the counter of a row that a claim has just leased, if the
+    /// lease column can lack digits. On MySQL and MariaDB, it affects no row if the column has them all.
+    pub(super) fn recount(&self, locked_until: &str) -> Option<Statement> {
+        let counter = self.fence.filter(|_| self.has_timestamps())?;
+        Some(self.build(|w| {
+            self.table_name(w.raw("UPDATE "));
+            w.raw(" SET ").ident(counter).raw(" = ").ident(counter);
+            self.where_held(w.raw(" + 1"), true);
+            if self.is_innodb() {
+                // This is the length of `2026-11-30 12:00:00.000000`.
+                w.raw(" AND CHAR_LENGTH(").ident(locked_until).raw(") < 26");
+            }
+        }))
     }
 
     /// Builds a claim that is a single `UPDATE`, which selects its rows in a subquery. This is

@@ -110,6 +110,8 @@ pub(super) struct LeaseStatements {
     pub(super) claim: LeaseClaim,
     /// The claim for the rows after a given id.
     pub(super) resumed_claim: LeaseClaim,
+    /// Increments the counter of a claimed row once more.
+    pub(super) recount: Option<Statement>,
     pub(super) renewal: RenewalStatements,
     pub(super) settle: SettlementStatements,
     pub(super) guard: Option<GuardStatements>,
@@ -201,6 +203,7 @@ impl LeaseStatements {
         let locked_until = builder.lease_column()?;
         Ok(LeaseStatements {
             claim: builder.claim_lease(locked_until)?,
+            recount: builder.recount(locked_until),
             renewal: builder.renewal(locked_until),
             settle: builder.settlements(),
             guard: builder.guard()?,

@@ -2,6 +2,8 @@
 
 mod advisory;
 mod batch;
+mod cancel;
+mod distinct;
 mod error;
 mod fifo;
 mod handler;

@@ -218,7 +218,8 @@ fn separate_fence_is_incremented_with_attempt() {
     let texts = lease(&table, fenced());
     assert!(claim(&texts).contains(
         "UPDATE \"work\".\"job\" AS target SET \"until\" = $2, \
-         \"attempt\" = target.\"attempt\" + 1, \"claims\" = target.\"claims\" + 1"
+         \"attempt\" = target.\"attempt\" + 1, \
+         \"claims\" = CASE WHEN target.\"claims\" = 0 THEN $3 ELSE target.\"claims\" END + 1"
     ));
     assert_eq!(
         settle(&texts, Settlement::Ack),
@@ -311,7 +312,8 @@ fn mysql_and_mariadb_lock_then_stamp() {
         assert_eq!(
             statements.renewal.try_lock.as_ref().map(text).unwrap(),
             "SELECT `id` FROM `job` WHERE `id` = ? AND `attempt` = ? \
-             AND `until` BETWEEN ? AND ? FOR UPDATE SKIP LOCKED"
+             AND `until` BETWEEN ? AND ? \
+             AND COALESCE(LOCATE(TRIM(TRAILING '0' FROM `until`), ?), 1) = 1 FOR UPDATE SKIP LOCKED"
         );
         assert_eq!(
             stamp.sql(1),
@@ -326,7 +328,8 @@ fn mysql_and_mariadb_lock_then_stamp() {
         assert_eq!(
             text(&statements.renewal.verify),
             "SELECT `id` FROM `job` WHERE `id` = ? AND `attempt` = ? \
-             AND `until` BETWEEN ? AND ? FOR UPDATE"
+             AND `until` BETWEEN ? AND ? \
+             AND COALESCE(LOCATE(TRIM(TRAILING '0' FROM `until`), ?), 1) = 1 FOR UPDATE"
         );
         let moved = small_table()
             .locked_until("until")
@@ -494,14 +497,16 @@ fn names_of_locks_on_mysql_are_short_and_belong_to_the_database() {
     let bytes = "CONCAT(LOWER(DATABASE()), '.', CONCAT_WS('', `tenant`))";
     let name = format!("CAST({bytes} AS CHAR)");
     let hash = format!("COALESCE(SHA2({name}, 256), SHA2({bytes}, 256))");
+    let plain = "LENGTH(`tenant`) = CHAR_LENGTH(CAST(`tenant` AS CHAR))";
     // MariaDB accepts every character, and also the bytes of a surrogate, which are none.
     let on_mariadb = only(&advisory(Dialect::MariaDb, &table, false).candidates);
     assert!(on_mariadb.contains(&format!(
-        "IF(CHAR_LENGTH({name}) <= 64 AND HEX({name}) NOT REGEXP '^(..)*ED[AB]', {name}, {hash})"
+        "IF(CHAR_LENGTH({name}) <= 64 \
+         AND ({plain} OR HEX({name}) NOT REGEXP '^(..)*ED[AB]'), {name}, {hash})"
     )));
     let name = format!(
         "IF(CHAR_LENGTH({name}) <= 64 \
-         AND LENGTH(CONVERT({name} USING utf8mb3)) = LENGTH({name}), {name}, {hash})"
+         AND ({plain} OR LENGTH(CONVERT({name} USING utf8mb3)) = LENGTH({name})), {name}, {hash})"
     );
     assert_eq!(
         only(&statements.candidates),
@@ -674,6 +679,7 @@ fn a_batch_compares_equal_tokens_only_once() {
     assert_eq!(
         text(&statement),
         "DELETE FROM `job` WHERE `id` IN (?, ?) \
-         AND CASE WHEN `attempt` = ? AND `until` BETWEEN ? AND ? THEN TRUE END ORDER BY `id`"
+         AND CASE WHEN `attempt` = ? AND `until` BETWEEN ? AND ? \
+         AND COALESCE(LOCATE(TRIM(TRAILING '0' FROM `until`), ?), 1) = 1 THEN TRUE END ORDER BY `id`"
     );
 }

@@ -150,7 +150,11 @@ impl Queue {
         if self.is_signed() {
             [token.earliest_micros, token.latest_micros].contains(&stored_micros)
         } else {
-            (token.earliest_micros..=token.latest_micros).contains(&stored_micros)
+            let (stored, latest) = (stored_micros.to_string(), token.latest_micros.to_string());
+            let has_digits = self.expiries == Expiries::ByServer
+                || !token.has_latest
+                || latest.starts_with(stored.trim_end_matches('0'));
+            (token.earliest_micros..=token.latest_micros).contains(&stored_micros) && has_digits
         }
     }
 }
@@ -307,6 +311,23 @@ fn nothing_is_resent_without_a_counter_or_after_a_renewal_with_an_unknown_outcom
         let widened = expiries.while_renewing(lease, expiries.narrow(token), now + 15 * SECOND);
         assert_eq!(widened.for_resending(), None);
     }
+}
+
+/// The few readings that remain are those whose expiry is the first one with its last digits zeroed.
+#[test]
+fn an_ordered_token_matches_almost_no_claim_by_a_clock_that_is_behind() {
+    let queue = Queue {
+        column: Column {
+            unit_micros: 1,
+            rounds: true,
+        },
+        lease: LeaseDuration::default(),
+        expiries: Expiries::Ordered,
+    };
+    let token = queue.claim(NOON + SECOND - 1).token;
+    let behind = (NOON + 1..NOON + SECOND).step_by(64);
+    let matches = behind.filter(|now| queue.matches(token, queue.stores_at(*now)));
+    assert_eq!(matches.count(), 7);
 }
 
 #[test]

@@ -9,13 +9,15 @@ use futures_util::future::{join_all, pending};
 use rowlock_claims::claim::{
     ClaimError, ClaimStrategy, Handler, Job, JobError, Settlement, Shutdown, Table, WorkerOptions,
 };
-use rowlock_model::{Host, Value};
+use rowlock_model::{Host, Isolation, Value};
+use rowlock_real::server::PgBouncer;
+use sqlx::{Pool, Postgres};
 use tokio::sync::Notify;
 
 use super::Suite;
-use super::database::{Database, TestDriver, effect, host_on};
+use super::database::{Database, POSTGRES_SOCKET, TestDriver, effect, host_on, pool_options};
 use super::queue::{Queue, Route, SHORT_LEASE, TestHandler, claiming};
-use crate::live::TestResult;
+use crate::live::{NO_TIMEOUT, TestResult, shared_server};
 
 pub(super) fn add_tests(suite: &mut Suite) {
     add!(suite, each_job_commits_once, [Postgres, MySql, Sqlite]);
@@ -29,12 +31,8 @@ pub(super) fn add_tests(suite: &mut Suite) {
         a_timeout_undoes_the_writes,
         [Postgres, MySql, Sqlite]
     );
-    add!(
-        suite,
-        a_timeout_abandons_a_statement,
-        [Postgres, MySql],
-        Long
-    );
+    add!(suite, a_timeout_cancels_a_statement, [Postgres, MySql]);
+    add!(suite, a_timeout_cancels_behind_a_pooler, [Postgres], Pooler);
     add!(suite, a_killed_handler_commits_nothing, [Postgres, MySql]);
     add!(suite, a_late_handler_commits_nothing, [Postgres, MySql]);
     add!(
@@ -267,48 +265,66 @@ async fn a_timeout_undoes_the_writes<DB: TestDriver>(db: Database<DB>) -> TestRe
     Ok(())
 }
 
-/// A statement of the first job waits for a lock. The server may keep that job's claim for as long
-/// as the statement waits, but the worker must go on to the second job. The cases run together,
-/// because each takes as long as the library waits for a reply.
-async fn a_timeout_abandons_a_statement<DB: TestDriver>(shared: Database<DB>) -> TestResult {
+async fn a_timeout_cancels_a_statement<DB: TestDriver>(shared: Database<DB>) -> TestResult {
     let routes = [Route::Statement, Route::Connection];
     let strategies = shared.strategies().iter();
     let cases = strategies.flat_map(|&strategy| routes.map(|route| (strategy, route)));
     let cases = cases.map(async |(strategy, route)| {
         let db = Database::<DB>::create(shared.dialect).await;
-        db.create_tables().await;
-        db.reset(&[1, 2]).await;
-        let mut rival = db.pool.begin().await?;
-        DB::run_raw(&mut rival, "SELECT * FROM account FOR UPDATE").await?;
-        let mut handler = TestHandler::new(&db, move |mut call| {
-            Box::pin(async move {
-                call.write(call.id).await?;
-                if call.number == 1 {
-                    route.run(call.tx, "DELETE FROM account").await?;
-                }
-                Ok(())
-            })
-        });
-        handler.policy.timeout = Some(Duration::from_secs(2));
-        handler.policy.max_attempts = None;
-        let unblock = async {
-            while db.jobs().await.contains(&2) {
-                tokio::time::sleep(SHORT_LEASE).await;
-            }
-            drop(rival);
-            db.drained().await;
-        };
-        let options = WorkerOptions {
-            poll_interval: SHORT_LEASE,
-            ..claiming(1)
-        };
-        let queue = Queue::open(&db.host, db.table(strategy));
-        queue.work_until(&handler, options, unblock).await?;
-        assert_eq!(db.effects().await, [1, 2], "{strategy:?}, {route:?}");
-        assert_eq!(db.balances().await, [0, 0], "{strategy:?}, {route:?}");
-        Ok(())
+        check_cancellation(&db, &db.new_pool(1), strategy, route).await
     });
     join_all(cases).await.into_iter().collect()
+}
+
+async fn a_timeout_cancels_behind_a_pooler(db: Database<Postgres>) -> TestResult {
+    let pooler = PgBouncer::start_with(shared_server(), 2, "", "max_prepared_statements = 0\n")?;
+    let options = Postgres::options(&pooler.directory().join(POSTGRES_SOCKET), &db.name);
+    let pool = pool_options(1).connect_lazy_with(options.statement_cache_capacity(0));
+    check_cancellation(&db, &pool, ClaimStrategy::RowLock, Route::Connection).await
+}
+
+/// A statement of the first job waits for a lock that is never released. That job must get its backoff,
+/// and leave nothing behind on the server. The worker's `pool` has no connection to spare.
+async fn check_cancellation<DB: TestDriver>(
+    db: &Database<DB>,
+    pool: &Pool<DB>,
+    strategy: ClaimStrategy,
+    route: Route,
+) -> TestResult {
+    let case = format!("{strategy:?}, {route:?}");
+    db.create_tables().await;
+    db.reset(&[1, 2]).await;
+    let mut rival = db.pool.begin().await?;
+    DB::run_raw(&mut rival, "UPDATE account SET balance = 1 WHERE id = 2").await?;
+    let mut handler = TestHandler::new(db, move |mut call| {
+        Box::pin(async move {
+            call.write(call.id).await?;
+            if call.id == 1 {
+                route
+                    .run(call.tx, "UPDATE account SET balance = 2 WHERE id = 1")
+                    .await?;
+                route
+                    .run(call.tx, "UPDATE account SET balance = 2 WHERE id = 2")
+                    .await?;
+            }
+            Ok(())
+        })
+    });
+    handler.policy.timeout = Some(Duration::from_secs(2));
+    handler.policy.initial_backoff = Duration::from_hours(1);
+    if route == Route::Statement {
+        handler.policy.isolation = Some(Isolation::RepeatableRead);
+    }
+    let queue = Queue::open(&host_on(pool).await, db.table(strategy));
+    assert_eq!(queue.round(&handler, 1).await?.claimed, 1, "{case}");
+    let delayed = db.ints("SELECT id, attempt FROM job WHERE due IS NOT NULL FOR UPDATE NOWAIT");
+    assert_eq!(delayed.await, [1, 2], "{case}");
+    let balance = db.ints("SELECT balance FROM account WHERE id = 1 FOR UPDATE NOWAIT");
+    assert_eq!(balance.await, [0], "{case}");
+    handler.policy.timeout = Some(NO_TIMEOUT);
+    queue.round(&handler, 1).await?;
+    assert_eq!(db.effects().await, [2], "{case}");
+    Ok(())
 }
 
 /// The handler ignores the loss of its connection, which must not be replaced behind its back.

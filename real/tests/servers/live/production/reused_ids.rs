@@ -9,6 +9,7 @@ use rowlock_claims::claim::{
 };
 use rowlock_claims::sqlx::{SqlxHost, TransactionSession};
 use rowlock_model::Dialect;
+use sqlx::{ConnectOptions, MySql};
 
 use super::Suite;
 use super::database::{Database, TestDriver, host_on, pool_options, wait_until};
@@ -19,6 +20,8 @@ use crate::live::{NO_TIMEOUT, TestResult};
 pub(super) fn add_tests(suite: &mut Suite) {
     add!(suite, after_the_lease_expired, [Postgres, MySql, Sqlite]);
     add!(suite, while_the_lease_lasts, [Postgres, MySql, Sqlite]);
+    add!(suite, in_another_process, [Postgres, MySql], Everywhere);
+    add!(suite, by_a_clock_that_is_behind, [MySql], Everywhere);
     add!(suite, a_late_renewal, [Postgres, MySql, Sqlite]);
     add!(suite, after_a_lost_reply, [Postgres, MySql]);
     add!(suite, under_an_advisory_lock, [Postgres, MySql, Sqlite]);
@@ -40,6 +43,13 @@ struct Design {
     /// Whether `locked_until` stores fractions of a second. On SQLite it always does.
     has_fractions: bool,
     clock: Clock,
+}
+
+impl Design {
+    /// Returns whether a row can store the fraction of the second in which it was claimed.
+    fn has_room(self) -> bool {
+        self.has_fractions || self.has_fence
+    }
 }
 
 /// Returns designs among which every two values of any two fields occur together.
@@ -212,13 +222,52 @@ async fn while_the_lease_lasts<DB: TestDriver>(db: Database<DB>) -> TestResult {
         let jobs = Jobs::create(&db, design).await;
         jobs.replace(JOBS).await;
         let stale = jobs.open_paused(NO_TIMEOUT).claim(JOBS).await?;
-        if !design.has_fractions {
-            // Two claims in the same second would write the same value.
+        // These claims are single statements, so the process cannot compare them before they commit.
+        if !design.has_room() && design.clock == Clock::Database && !db.is_mysql() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         jobs.check_refused(stale, NO_TIMEOUT).await
     });
     join_all(cases).await.into_iter().collect()
+}
+
+/// The same, with a first worker whose claims the second does not know of.
+async fn in_another_process<DB: TestDriver>(db: Database<DB>) -> TestResult {
+    // The library takes pools with different options for those of different databases.
+    let options = db.options().disable_statement_logging();
+    let other = host_on(&pool_options(2).connect_lazy_with(options)).await;
+    for design in designs().filter(|design| design.has_room()) {
+        let jobs = Jobs::create(&db, design).await;
+        jobs.replace(JOBS).await;
+        let stale = jobs.open(&other, leases_of(NO_TIMEOUT)).claim(JOBS).await?;
+        jobs.check_refused(stale, NO_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// The row gets an earlier expiry in the same second, as if such a worker had claimed its successor.
+/// Whatever digits the column keeps, a worker must still be able to settle its own job.
+async fn by_a_clock_that_is_behind(db: Database<MySql>) -> TestResult {
+    db.create_tables().await;
+    let queue = open_lease(
+        &db.host,
+        db.table(ClaimStrategy::Lease),
+        leases_of(NO_TIMEOUT),
+    );
+    db.reset(&[1]).await;
+    let mut stale = queue.claim(1).await?.pop().ok_or("no job")?;
+    db.run("UPDATE job SET locked_until = locked_until - INTERVAL 5 MICROSECOND")
+        .await;
+    assert_eq!(stale.ack().await, Err(ClaimError::LeaseLost));
+    for digits in 0..=6 {
+        db.run(&format!(
+            "ALTER TABLE job MODIFY locked_until datetime({digits})"
+        ))
+        .await;
+        db.reset(&[2]).await;
+        assert_eq!(queue.claim(1).await?[0].ack().await, Ok(()), "{digits}");
+    }
+    Ok(())
 }
 
 /// The late worker's heartbeat cannot get a connection until the new job has been claimed.
