@@ -22,6 +22,18 @@ const SETUP: &str = "
     CREATE FUNCTION by_rowtype() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job%ROWTYPE; BEGIN RETURN 1; END';
     CREATE FUNCTION by_name() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job; BEGIN RETURN 1; END';
     CREATE FUNCTION by_column() RETURNS int LANGUAGE plpgsql AS 'DECLARE n job.n%TYPE; BEGIN RETURN 1; END';
+    CREATE FUNCTION nested() RETURNS int LANGUAGE plpgsql
+        AS 'BEGIN IF false THEN DECLARE j job%ROWTYPE; BEGIN NULL; END; END IF; RETURN 1; END';
+    CREATE FUNCTION nested_column() RETURNS int LANGUAGE plpgsql
+        AS 'BEGIN IF false THEN DECLARE n job.n%TYPE; BEGIN NULL; END; END IF; RETURN 1; END';
+    CREATE FUNCTION by_argument(j job DEFAULT NULL) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';
+    CREATE FUNCTION by_output(OUT j job, OUT k int) LANGUAGE plpgsql AS 'BEGIN k := 1; END';
+    CREATE FUNCTION by_result() RETURNS SETOF job LANGUAGE sql AS 'SELECT 1, 2, 3';
+    CREATE FUNCTION by_array() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job[]; BEGIN RETURN 1; END';
+    CREATE FUNCTION claim() RETURNS SETOF job LANGUAGE plpgsql
+        AS 'DECLARE j job; BEGIN UPDATE job SET n = 1 RETURNING * INTO j; RETURN NEXT j; END';
+    CREATE FUNCTION whole_n() RETURNS bigint LANGUAGE plpgsql
+        AS 'DECLARE j job; BEGIN SELECT * INTO j FROM job; RETURN (j).n; END';
     CREATE FUNCTION first_n() RETURNS bigint LANGUAGE plpgsql
         AS 'DECLARE j record; BEGIN SELECT * INTO j FROM job; RETURN j.n + 1; END'";
 
@@ -135,6 +147,13 @@ fn a_variable_with_the_row_type_of_a_locked_table_does_not_pass() {
     for request in [
         "BEGIN|SELECT FROM log|SELECT by_rowtype()|COMMIT",
         "BEGIN|SELECT FROM log|SELECT by_name()|COMMIT",
+        "BEGIN|SELECT FROM log|SELECT nested()|COMMIT",
+        "SET lock_timeout = 50|SELECT nested()",
+        "BEGIN|SELECT FROM log|SELECT by_argument()|COMMIT",
+        "BEGIN|SELECT FROM log|SELECT k FROM by_output()|COMMIT",
+        "BEGIN|SELECT FROM log|SELECT id FROM by_result()|COMMIT",
+        "BEGIN|SELECT FROM log|DO 'BEGIN IF false THEN DECLARE j job; BEGIN NULL; END; END IF; END'|COMMIT",
+        "BEGIN|SELECT FROM log|CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job; BEGIN RETURN 1; END'|COMMIT",
     ] {
         let found = check(&[request, MIGRATION]);
         let is_incomplete = matches!(found.verdict, Verdict::Incomplete(_));
@@ -143,13 +162,39 @@ fn a_variable_with_the_row_type_of_a_locked_table_does_not_pass() {
         assert_holds(&[request, "UPDATE job SET n = 1"]);
     }
     assert_holds(&["SELECT by_rowtype() FROM job", MIGRATION]);
-    assert_holds(&["SELECT by_column()", MIGRATION]);
+    assert_holds(&["SELECT nested()", MIGRATION]);
+    assert_holds(&["SELECT by_column(), by_array() FROM log", MIGRATION]);
+    assert_holds(&[
+        "SELECT pg_advisory_lock(1)|SELECT id FROM claim()",
+        MIGRATION,
+    ]);
+}
+
+#[test]
+fn a_declaration_whose_meaning_changes_does_not_pass() {
+    for (request, migration) in [
+        ("SELECT by_column()", "ALTER TABLE job ALTER n TYPE bigint"),
+        ("SELECT nested_column()", "ALTER TABLE job DROP n"),
+        ("SELECT nested()", "ALTER TABLE job RENAME TO task"),
+    ] {
+        let found = check(&[request, migration]);
+        let reason = found.verdict.to_string();
+        assert!(
+            reason.contains("PL/pgSQL declaration"),
+            "{request}: {found}"
+        );
+        assert_holds(&[request, "ALTER TABLE job ALTER m TYPE bigint"]);
+    }
 }
 
 #[test]
 fn a_function_whose_field_changes_its_type_does_not_pass() {
     const MIGRATION: &str = "ALTER TABLE job ALTER n TYPE bigint";
-    for request in ["SELECT first_n()", "SELECT n_of(job) FROM job"] {
+    for request in [
+        "SELECT first_n()",
+        "SELECT whole_n()",
+        "SELECT n_of(job) FROM job",
+    ] {
         let found = check(&[request, MIGRATION]);
         let is_incomplete = matches!(found.verdict, Verdict::Incomplete(_));
         assert!(is_incomplete, "{request}: {found}");

@@ -30,7 +30,7 @@ use crate::storage::catalog::Schema;
 const EARLIER_CALLS: Restriction = Restriction::Unchecked(
     "a field that a PL/pgSQL function or trigger reads changes its type, so a connection that has \
      run it before the check can fail with 42804\n\
-     to check such a connection on a real server, let the process run the function or trigger twice",
+     replace the function in the transaction that changes the type, and check that on a real server",
 );
 
 /// A field of a record variable that a statement reads.
@@ -55,7 +55,7 @@ pub(crate) struct SeenFieldTypes {
 }
 
 impl SeenFieldTypes {
-    fn record(&mut self, key: u128, ty: u128) {
+    pub(super) fn record(&mut self, key: u128, ty: u128) {
         match self.first.entry(key) {
             Entry::Occupied(first) if *first.get() == ty => return,
             Entry::Occupied(_) => self.has_changed = true,
@@ -67,7 +67,7 @@ impl SeenFieldTypes {
     }
 }
 
-fn hash(value: &impl Hash) -> u128 {
+pub(super) fn hash(value: &impl Hash) -> u128 {
     let mut digest = Digest::new(0);
     value.hash(&mut digest);
     digest.finish128()
@@ -93,9 +93,12 @@ pub(super) fn field_uses(
             });
         };
         match &variable.kind {
-            VariableKind::Row { fields, .. } => {
-                for (field, param, ty) in fields {
-                    if planned.info.params.contains(param) {
+            VariableKind::Row { fields, whole, .. } => {
+                for (at, (field, param, ty)) in fields.iter().enumerate() {
+                    // `r.n` is a parameter of its own, whereas `(r).n` is selected from the whole row.
+                    if planned.info.params.contains(param)
+                        || planned.info.param_fields.contains(&(*whole, at))
+                    {
                         add(field, *ty);
                     }
                 }

@@ -8,7 +8,6 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_engine::omission::Restriction;
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, PostgresVersion, Value};
@@ -22,13 +21,6 @@ use crate::session::statement::Planned;
 use crate::storage::catalog::Schema;
 use crate::utility::control::lock_mode;
 use crate::{LockMode, LockScope, RelId, StatementJournal, Store, Tag, WaitPolicy};
-
-/// The restriction of a search in which a variable has had the row type of a locked table.
-const LOCKED_ROW_TYPE: Restriction = Restriction::Unchecked(
-    "a PL/pgSQL variable has the row type of a table that another session has locked, so the first \
-     call of its function on a connection can wait or deadlock\n\
-     declare the variable as `record`, or run the check on a real server",
-);
 
 /// How a statement reaches the server, which decides whether it can be cached.
 #[derive(Clone, Copy, Debug)]
@@ -183,18 +175,9 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Keeps the search from passing if a variable has the row type of a table that the session cannot
-    /// lock now. The run continues like that of a connection which has called the function before.
-    pub(super) fn check_row_type_variable(&mut self, table: RelId) -> Result<(), Stop> {
-        if self.store.differences.is_recording() && self.may_wait_for_row_type(table)? {
-            self.store.differences.record_omission(LOCKED_ROW_TYPE);
-        }
-        Ok(())
-    }
-
     /// Returns whether the session would have to wait for the brief lock under which the server loads
     /// the row type of `table`.
-    fn may_wait_for_row_type(&mut self, table: RelId) -> Result<bool, Stop> {
+    pub(super) fn may_wait_for_row_type(&mut self, table: RelId) -> Result<bool, Stop> {
         let tag = Tag::Relation(table);
         if self.run.is_replaying() || !self.store.held_modes(self.session, tag).is_empty() {
             return Ok(false);

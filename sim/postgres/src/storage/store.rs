@@ -96,6 +96,8 @@ pub struct Store {
     pub(crate) deadlocks: Deadlocks,
     pub(crate) contention: TableContention,
     pub(crate) field_types: SeenFieldTypes,
+    /// Like `field_types`, for the declarations of PL/pgSQL functions.
+    pub(crate) declared_types: SeenFieldTypes,
     /// Whether sessions record which table names they have cached. That distinguishes otherwise equal
     /// states, so a search does it only once an index build has met a `LOCK TABLE`, and then starts again.
     pub(crate) tracks_table_names: bool,
@@ -209,6 +211,7 @@ impl Store {
             deadlocks: Deadlocks::default(),
             contention: TableContention::default(),
             field_types: SeenFieldTypes::default(),
+            declared_types: SeenFieldTypes::default(),
             tracks_table_names: false,
             setup_oids: 0,
             has_timers: false,

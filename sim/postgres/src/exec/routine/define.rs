@@ -69,6 +69,9 @@ impl Exec<'_> {
             schema: self.resolve_creation_schema(&new.schema),
             ..self.with_current_path(new)?
         };
+        if !self.is_rerun() {
+            self.check_compilation(new)?;
+        }
         // The lookup is journaled, so it is not repeated after a wait below.
         let existing = self.run.once_value(|| {
             let mut routines = self.schema.routines.values();

@@ -13,6 +13,8 @@
 //! | module | responsibility |
 //! | --- | --- |
 //! | this module | calling a function and running its SQL statements |
+//! | `compile` | what the first call on a connection resolves and locks |
+//! | `void` | the result of a SQL function that returns `void` |
 //! | `frame` | variables and assignment |
 //! | `step` | PL/pgSQL statements |
 //! | `result` | `RETURN` and its variants |
@@ -23,6 +25,7 @@
 //! | `define` | creating and dropping functions |
 
 mod catch;
+mod compile;
 mod control;
 mod define;
 mod fire;
@@ -30,6 +33,7 @@ mod frame;
 mod raise;
 mod result;
 mod step;
+mod void;
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -317,7 +321,9 @@ impl Exec<'_> {
         let ran_as_owner = self.runs_as_owner;
         self.runs_as_owner |= routine.security_definer;
         let path = routine.search_path.clone();
-        let result = self.with_path(path, |exec| exec.with_call_depth(body));
+        let result = self.with_path(path, |exec| {
+            exec.with_call_depth(|exec| exec.with_compilation(routine, body))
+        });
         self.runs_as_owner = ran_as_owner;
         result
     }
@@ -440,15 +446,16 @@ impl Exec<'_> {
                 Ok(Flow::Continue)
             })?;
         }
+        let value = first.and_then(|row| row.first().cloned());
+        let value = value.unwrap_or(Value::Null);
         if routine.returns == Returns::Void {
-            return Ok(Value::text(""));
+            let is_inlined = void::is_inlined(routine, &plans);
+            return Ok(if is_inlined { value } else { Value::Null });
         }
         let ty = plans
             .last()
             .and_then(|planned| planned.plan.columns.first())
             .map_or(Type::Text, |column| column.ty);
-        let value = first.and_then(|row| row.first().cloned());
-        let value = value.unwrap_or(Value::Null);
         self.coerce_for_assignment(&value, ty, routine.result_type(types).into())
     }
 

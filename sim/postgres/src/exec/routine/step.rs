@@ -134,22 +134,13 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn resolve_slot_type(&mut self, frame: &Frame<'_>, ty: &DeclaredAs) -> Result<SlotType, Stop> {
-        let row_of = |exec: &mut Self, name: &str| -> Result<Option<SlotType>, Stop> {
-            let Some(Relation::Table(table)) = exec.schema.resolve_relation(name) else {
-                return Ok(None);
-            };
-            let shape = SlotType::Row(table.row_type_columns());
-            let id = table.id;
-            exec.check_row_type_variable(id)?;
-            Ok(Some(shape))
-        };
+    fn resolve_slot_type(&self, frame: &Frame<'_>, ty: &DeclaredAs) -> Result<SlotType, Stop> {
+        if let Some(table) = self.declared_table(ty) {
+            return Ok(SlotType::Row(table.row_type_columns()));
+        }
         match ty {
             DeclaredAs::Record => Ok(SlotType::Record),
-            DeclaredAs::RowOf(name) => match row_of(self, name)? {
-                Some(shape) => Ok(shape),
-                None => Err(super::errors::undefined_table(name).into()),
-            },
+            DeclaredAs::RowOf(name) => Err(super::errors::undefined_table(name).into()),
             DeclaredAs::ColumnOf(table, column) => {
                 let Some(Relation::Table(found)) = self.schema.resolve_relation(table) else {
                     return Err(super::errors::undefined_table(table).into());
@@ -183,12 +174,7 @@ impl Exec<'_> {
                 )
                 .into()),
             },
-            DeclaredAs::Type(ty) => {
-                if let Some(shape) = row_of(self, &ty.to_string().to_ascii_lowercase())? {
-                    return Ok(shape);
-                }
-                Ok(SlotType::Value(variable_type(ty, &*self.schema)?))
-            }
+            DeclaredAs::Type(ty) => Ok(SlotType::Value(variable_type(ty, &*self.schema)?)),
         }
     }
 
@@ -809,7 +795,7 @@ fn loop_outcome(control: Control, label: Option<&Arc<str>>) -> Option<Control> {
 }
 
 /// Returns the expression of a `SELECT` that has a single target and no other clauses.
-fn as_simple_expr(query: &Query) -> Option<&Expr> {
+pub(super) fn as_simple_expr(query: &Query) -> Option<&Expr> {
     let plain = query.with.is_empty()
         && query.sort.is_empty()
         && query.limit.is_none()

@@ -65,7 +65,8 @@ pub enum Returns {
 /// The table or composite type whose rows a function returns.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ResultTable {
-    id: RelationId,
+    /// The table or the type.
+    pub id: RelationId,
     row: RowType,
     /// The types of the columns, with their modifiers.
     pub types: Vec<DeclaredType>,

@@ -1,12 +1,12 @@
 //! The checks that the server makes when it compiles a PL/pgSQL body.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use rowlock_engine::stack;
 use rowlock_model::DbError;
 
-use super::{Block, RowSource, Stmt, Target};
+use super::{Block, Declaration, RowSource, Stmt, Target};
 
 /// What a body returns, which determines the valid forms of `RETURN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,13 +87,24 @@ impl Block {
 
     /// Returns whether this block or one inside it declares a variable.
     fn declares(&self, name: &str) -> bool {
-        let declares = |block: &Block| block.declarations.iter().any(|d| *d.name == *name);
-        let found = Cell::new(declares(self));
+        let mut is_found = false;
+        self.for_each_declaration(|declaration| is_found |= *declaration.name == *name);
+        is_found
+    }
+
+    /// Calls `action` with the declarations of this block, and then with those of all blocks inside it.
+    pub fn for_each_declaration(&self, mut action: impl FnMut(&Declaration)) {
+        self.declarations.iter().for_each(&mut action);
+        let action = RefCell::new(action);
         let _ = visit_block(self, &|statement| {
-            found.set(found.get() || matches!(statement, Stmt::Block(block) if declares(block)));
+            if let Stmt::Block(block) = statement {
+                block
+                    .declarations
+                    .iter()
+                    .for_each(&mut *action.borrow_mut());
+            }
             Ok(())
         });
-        found.get()
     }
 }
 
