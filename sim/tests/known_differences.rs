@@ -187,6 +187,13 @@ const MYSQL_8_4: &[Case] = &[
 #[rustfmt::skip]
 const MARIADB: &[Case] = &[
     (
+        "Shared locks through a prefix index (MariaDB)",
+        LINKS,
+        &["!SELECT id FROM link WHERE url = '/' LOCK IN SHARE MODE", "DELETE FROM link WHERE id = 1"],
+    ),
+    ("", LINKS, &["SELECT id FROM link WHERE url = '/' LOCK IN SHARE MODE"]),
+    ("", LINKS, &["SELECT id FROM link WHERE url = '/' FOR UPDATE", "DELETE FROM link WHERE id = 1"]),
+    (
         "Semijoins at READ COMMITTED (MySQL, MariaDB 11.8)",
         READ_COMMITTED,
         &["!UPDATE job SET prio = 1 WHERE team IN (SELECT n FROM team)"],
@@ -314,6 +321,53 @@ fn innodb_announces_its_differences_where_they_apply() {
         }
     }
     assert_all_tested(known, MYSQL.iter().chain(MYSQL_8_4).chain(MARIADB));
+}
+
+/// MySQL rejects the first two statements with error 1443, and runs the condition of the third for each row.
+#[test]
+fn mysql_does_not_run_what_it_would_get_wrong() {
+    for (sql, is_supported) in [
+        (
+            "UPDATE job SET prio = 1 WHERE id IN (SELECT id FROM plain)",
+            false,
+        ),
+        (
+            "DELETE FROM job WHERE id = (SELECT max(id) FROM nested)",
+            false,
+        ),
+        (
+            "UPDATE job SET prio = 1 WHERE (@n := coalesce(@n, 0) + 1) > 2",
+            false,
+        ),
+        (
+            "UPDATE job SET prio = 1 WHERE id IN (SELECT id FROM latest)",
+            true,
+        ),
+        (
+            "UPDATE job SET prio = 1 WHERE id IN (SELECT id FROM (SELECT id FROM plain) d)",
+            true,
+        ),
+        (
+            "UPDATE job SET prio = 1 WHERE (@n := 1) = 1 AND (@last := id) > 0",
+            true,
+        ),
+    ] {
+        let found = Explorer::from_boxed(Box::new(MySql::new(Flavor::MYSQL)))
+            .setup(SETUP)
+            .setup(
+                "CREATE VIEW plain AS SELECT id FROM job; CREATE VIEW nested AS SELECT id FROM plain;
+                 CREATE VIEW latest AS SELECT max(id) AS id FROM job",
+            )
+            .never("unchanged", "SELECT id FROM job WHERE prio = 1")
+            .process("worker", move |mut worker: Worker| async move {
+                worker.session().batch_execute(sql).await?;
+                Ok::<(), DbError>(())
+            })
+            .run()
+            .unwrap();
+        let is_unsupported = matches!(found.verdict, Verdict::Unsupported(_));
+        assert_eq!(is_unsupported, !is_supported, "{sql}: {found}");
+    }
 }
 
 /// Appends a list item, wrapped at 100 columns.

@@ -14,6 +14,7 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &SUBQUERY_FIRST,
     &LOCKING_DERIVED_TABLE,
     &PREFIX_INDEX,
+    &COVERING_PREFIX,
     &SEMIJOIN_KEEPS_LOCKS,
     &TIME_OF_DETECTION,
     &AUTO_INC_DEADLOCK,
@@ -70,6 +71,17 @@ pub(crate) static PREFIX_INDEX: KnownDifference = KnownDifference {
     condition: "it locks the rows that it finds through an index such as `KEY (url(10))`",
     note: "may lock the whole table on a real server, which does not use a prefix index for a value \
         that is longer than the prefix",
+    can_cause_false_alarm: false,
+};
+
+pub(crate) static COVERING_PREFIX: KnownDifference = KnownDifference {
+    name: "Shared locks through a prefix index (MariaDB)",
+    description: "If a value is shorter than the prefix, the server reads it from the index and does not \
+        lock its row. The simulator always locks the row.",
+    condition: "it takes shared locks through such an index, reads only the columns of that index and the \
+        primary key, and the table is written or locked exclusively",
+    note: "may lock only the entries of a prefix index on a real server, so that others can still change \
+        the rows; use FOR UPDATE",
     can_cause_false_alarm: false,
 };
 

@@ -21,7 +21,7 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use super::program::Invocation;
 use super::row_ref;
-use crate::difference::ORDER_OF_TIES;
+use crate::difference::{COVERING_PREFIX, ORDER_OF_TIES};
 use crate::errors;
 use crate::lock::victims::{RangeScan, ScanProgress};
 use crate::lock::{LockError, LockWaitPolicy, Mode, TableMode};
@@ -315,6 +315,19 @@ impl Handler<'_> {
             }
         };
         let covers = !access.lookup;
+        if lock == Some(Mode::S)
+            && !covers
+            && position != 0
+            && self.store.flavor.is_mariadb()
+            && index.has_prefix()
+            && (0..64)
+                .all(|at| scan.entry.used_columns & 1 << at == 0 || index.columns.contains(&at))
+        {
+            let table = u64::from(layout.table.id.0);
+            self.store
+                .differences
+                .record_if_caused(&COVERING_PREFIX, table);
+        }
         let filters = range::filters(&layout, index, bounds);
         let constants = access.conditions.iter().all(|at| {
             let condition = &scan.entry.conditions[*at];

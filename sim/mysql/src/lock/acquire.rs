@@ -7,7 +7,7 @@ use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::victims::Candidacy;
 use super::{LockKind, Mode, RecordLock, RowWait, TableMode, must_wait};
-use crate::difference::SUBQUERY_FIRST;
+use crate::difference::{COVERING_PREFIX, SUBQUERY_FIRST};
 use crate::flavor::Flavor;
 use crate::storage::key::Pos;
 use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
@@ -58,8 +58,10 @@ impl Store {
         if !held.iter().any(covers) {
             self.trx_mut(session).tables.push((table, mode));
             if mode == TableMode::IntentionExclusive {
-                self.differences
-                    .record_cause(&SUBQUERY_FIRST, u64::from(table.0));
+                for difference in [&SUBQUERY_FIRST, &COVERING_PREFIX] {
+                    self.differences
+                        .record_cause(difference, u64::from(table.0));
+                }
             }
         }
     }

@@ -8,7 +8,7 @@ use super::names::Level;
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause, VisibleCte};
 use crate::catalog::unqualified;
-use crate::catalog::{Relation, Table, View};
+use crate::catalog::{Relation, Table, TableId, View};
 use crate::errors;
 use crate::functions::table_function::TableFunction;
 use crate::limits;
@@ -509,7 +509,43 @@ _ if error.position.is_some() => error.at(at),
         for (column, name) in columns.iter_mut().zip(&view.columns) {
             column.name = name.clone();
         }
-        Ok(self.materialize(bound, alias, columns, at))
+        let tables = self.tables_in_from(&bound);
+        let is_merged = can_be_merged(&bound);
+        let entry = self.materialize(bound, alias, columns, at);
+        if let (RangeKind::Cte(id), true) = (&entry.kind, is_merged) {
+            self.merged_views
+                .extend(tables.into_iter().map(|table| (*id, table)));
+        }
+        Ok(entry)
+    }
+
+    /// Returns the tables in the `FROM` clauses of `query`, and in those of the views that the server merges
+    /// into it.
+    pub(super) fn tables_in_from(&self, query: &Query) -> Vec<TableId> {
+        let mut tables = Vec::new();
+        match &query.body {
+            Body::Select(select) => {
+                for entry in &select.source.range {
+                    match &entry.kind {
+                        RangeKind::Table(table) => tables.push(table.id),
+                        RangeKind::Cte(id) => {
+                            let of_view = self.merged_views.iter().filter(|(view, _)| view == id);
+                            tables.extend(of_view.map(|(_, table)| *table));
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            Body::Values(_) => {}
+            Body::Set { left, right, .. } => {
+                tables.extend(
+                    [left, right]
+                        .into_iter()
+                        .flat_map(|side| self.tables_in_from(side)),
+                );
+            }
+        }
+        tables
     }
 
     /// Checks that the view `name` can be expanded inside those that are open.
@@ -536,18 +572,8 @@ _ if error.position.is_some() => error.at(at),
     /// Returns the columns of a query in `FROM`. If it is materialized, they have the types of the
     /// temporary table's columns.
     pub(super) fn derived_columns(&self, query: &Query) -> Vec<OutputColumn> {
-        let merged = match &query.body {
-            Body::Select(select) => {
-                select.source.from.is_some()
-                    && select.grouping.is_none()
-                    && select.windows.is_empty()
-                    && select.distinct.is_none()
-                    && query.limit.is_none()
-            }
-            _ => false,
-        };
         let mut columns = query.columns.clone();
-        if !merged && !self.is_sqlite() {
+        if !can_be_merged(query) && !self.is_sqlite() {
             for column in &mut columns {
                 column.ty = rules::materialized_type(&column.ty, self.dialect);
             }
@@ -601,11 +627,44 @@ _ if error.position.is_some() => error.at(at),
         } else {
             super::negation::normal_form(typed.expr)
         };
-        Ok(match condition {
+        let conjuncts = match condition {
             Expr::And(items) => items.into_iter().map(conjunct).collect(),
             other => vec![conjunct(other)],
-        })
+        };
+        // The simulator evaluates a condition without columns once, and the server does so for each row.
+        let is_counter = |part: &Conjunct| part.uses == 0 && updates_user_variable(&part.expr);
+        if conjuncts.iter().any(is_counter) {
+            return errors::unsupported("a condition that counts rows in a user variable", node.at);
+        }
+        Ok(conjuncts)
     }
+}
+
+/// Returns whether the server can merge a view or a derived table with this `query` into the enclosing one.
+fn can_be_merged(query: &Query) -> bool {
+    let Body::Select(select) = &query.body else {
+        return false;
+    };
+    select.source.from.is_some()
+        && select.grouping.is_none()
+        && select.windows.is_empty()
+        && select.distinct.is_none()
+        && query.limit.is_none()
+}
+
+/// Returns whether `expr` both reads and assigns a user variable, as `@n := @n + 1` does.
+fn updates_user_variable(expr: &Expr) -> bool {
+    let mut read = Vec::new();
+    let mut assigned = Vec::new();
+    walk::expr(&mut expr.clone(), 0, &mut |inner, depth| {
+        match inner {
+            Expr::UserVariable { name, assign: None } => read.push(Arc::clone(name)),
+            Expr::UserVariable { name, .. } if depth == 0 => assigned.push(Arc::clone(name)),
+            _ => {}
+        }
+        true
+    });
+    assigned.iter().any(|name| read.contains(name))
 }
 
 /// Creates an entry without locks, hints or conditions.

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use rowlock_engine::stack;
 use rowlock_model::{DbError, Dialect, Value};
 
-use crate::catalog::{Catalog, Table};
+use crate::catalog::{Catalog, Table, TableId};
 use crate::errors;
 use crate::limits;
 use crate::parse::{OptimizerHint, Parsed, ast};
@@ -222,6 +222,8 @@ struct Binder<'c> {
     plan_hints: Vec<OptimizerHint>,
     /// See [`Plan::views`].
     views: Vec<(Arc<str>, usize)>,
+    /// Each use of a view that the server merges into the statement, with a table in the view's `FROM`.
+    merged_views: Vec<(CteId, TableId)>,
     /// See [`Plan::warnings`].
     warnings: Vec<(u16, String)>,
     /// The variables of the enclosing stored program.
@@ -267,6 +269,7 @@ impl<'c> Binder<'c> {
             depth: 0,
             plan_hints: plan_hints::of(parsed),
             views: Vec::new(),
+            merged_views: Vec::new(),
             warnings: Vec::new(),
             scope: parsed.scope.clone(),
             functions: Vec::new(),

@@ -13,7 +13,7 @@ use crate::errors;
 use crate::parse::ast::{self, Ident, Node, NodeKind, SelectItem, TableRef};
 use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::Expr;
-use crate::plan::query::{Body, Cte, OutputColumn, Query, RangeKind, SortKey, Source};
+use crate::plan::query::{Body, Cte, OutputColumn, Query, RangeKind, SortBy, SortKey, Source};
 use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update, walk};
 
 /// The column that a name in an `INSERT` column list or a `SET` list refers to.
@@ -230,7 +230,7 @@ impl Binder<'_> {
         self.level().range.extend(rest);
         let mut exprs: Vec<&Expr> = set.iter().map(|a| &a.value).collect();
         exprs.extend(filter.iter().map(|c| &c.expr));
-        self.reject_target_subqueries(&exprs, &targets)?;
+        self.reject_target_subqueries(&exprs, &sort, &targets)?;
         let used = referenced_columns(&exprs);
         let source = self.write_source(from, filter, &targets, &used)?;
         let bound = Update {
@@ -276,7 +276,7 @@ impl Binder<'_> {
         }
         let (returning, output) = self.returning(delete.returning.as_deref(), delete.at)?;
         let exprs: Vec<&Expr> = filter.iter().map(|c| &c.expr).collect();
-        self.reject_target_subqueries(&exprs, &targets)?;
+        self.reject_target_subqueries(&exprs, &sort, &targets)?;
         let used = referenced_columns(&exprs);
         let source = self.write_source(from, filter, &targets, &used)?;
         let bound = Delete {
@@ -372,6 +372,7 @@ impl Binder<'_> {
     fn reject_target_subqueries(
         &mut self,
         exprs: &[&Expr],
+        sort: &[SortKey],
         targets: &[usize],
     ) -> Result<(), DbError> {
         if self.dialect != Dialect::MySql {
@@ -394,7 +395,11 @@ impl Binder<'_> {
             at,
             double_quoted: false,
         };
-        for expr in exprs {
+        let keys = sort.iter().filter_map(|key| match &key.by {
+            SortBy::Expr(expr) => Some(expr),
+            SortBy::Target(_) => None,
+        });
+        for expr in exprs.iter().copied().chain(keys) {
             self.reject_target_subquery(expr, &ids, &ident)?;
         }
         Ok(())
@@ -407,6 +412,7 @@ impl Binder<'_> {
         name: &Ident,
     ) -> Result<(), DbError> {
         let mut reads = false;
+        let mut reads_view = false;
         walk::expr(&mut expr.clone(), 0, &mut |inner, _| {
             let plan = match inner {
                 Expr::Subquery(plan) | Expr::Exists(plan) => Some(&**plan),
@@ -415,6 +421,10 @@ impl Binder<'_> {
             };
             if let Some(plan) = plan {
                 reads |= reads_directly(&plan.query, ids);
+                reads_view |= self
+                    .tables_in_from(&plan.query)
+                    .iter()
+                    .any(|id| ids.contains(id));
             }
             true
         });
@@ -428,6 +438,12 @@ impl Binder<'_> {
                 ),
             )
             .at(name.at))
+        } else if reads_view {
+            // MySQL fails with error 1443, unless something in the view keeps it from being merged.
+            errors::unsupported(
+                "a subquery that reads the target of a write through a view",
+                name.at,
+            )
         } else {
             Ok(())
         }

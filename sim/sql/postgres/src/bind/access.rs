@@ -260,7 +260,7 @@ pub(crate) fn match_key<'e>(condition: &'e Expr, key: &Expr) -> Option<(KeyOp, &
             negated: false,
         } if **expr == *key => Some((KeyOp::IsNull, &NULL)),
         Expr::Call {
-            function: Function::ArrayContains,
+            function: Function::ArrayContains(_),
             args,
         } => match &args[..] {
             [array, operand] if array == key => Some((KeyOp::Contains, operand)),

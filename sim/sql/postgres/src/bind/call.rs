@@ -613,9 +613,9 @@ impl Binder<'_> {
                 pure(vec![a], Type::Int4, Function::Cardinality)
             }
             ("array_append", Some(a), Some(e), 2) => pure(vec![a, e], a, Function::ArrayAppend),
-            ("array_remove", Some(a), Some(e), 2) => pure(vec![a, e], a, Function::ArrayRemove),
+            ("array_remove", Some(a), Some(e), 2) => pure(vec![a, e], a, Function::ArrayRemove(a)),
             ("array_position", Some(a), Some(e), 2) => {
-                pure(vec![a, e], Type::Int4, Function::ArrayPosition)
+                pure(vec![a, e], Type::Int4, Function::ArrayPosition(a))
             }
             ("array_cat", Some(a), Some(_), 2) => pure(vec![a, a], a, Function::ArrayConcat),
             ("array_to_string", Some(a), Some(e), n @ (2 | 3)) => {

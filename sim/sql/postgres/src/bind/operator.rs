@@ -637,13 +637,14 @@ impl Binder<'_> {
                 }
             }
         }
-        let array_function = match symbol {
-            "@>" => Some(Implementation::Pure(Function::ArrayContains)),
-            "<@" => Some(Implementation::Swapped(Function::ArrayContains)),
-            "&&" => Some(Implementation::Pure(Function::ArrayOverlaps)),
+        let array_function = |ty| match symbol {
+            "@>" => Some(Implementation::Pure(Function::ArrayContains(ty))),
+            "<@" => Some(Implementation::Swapped(Function::ArrayContains(ty))),
+            "&&" => Some(Implementation::Pure(Function::ArrayOverlaps(ty))),
             _ => None,
         };
-        if let (Some(build), Some(ty)) = (array_function, array)
+        if let Some(ty) = array
+            && let Some(build) = array_function(ty)
             && fits(ty)
         {
             if citext::is_caseless(ty) {

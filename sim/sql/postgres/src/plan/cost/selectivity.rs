@@ -284,7 +284,7 @@ impl SelectivityEstimator<'_> {
             }
             Expr::AnyOfArray { op, all, by, sides } => self.array(*op, *all, by, sides),
             Expr::Call { function, .. } => match function {
-                Function::ArrayContains => Selectivity::Constant(MATCH),
+                Function::ArrayContains(_) => Selectivity::Constant(MATCH),
                 Function::JsonbContains => Selectivity::Constant(JSON_CONTAINS),
                 Function::Like(_) => Selectivity::Constant(MATCH),
                 _ => Selectivity::Constant(FUNCTION),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_engine::{hash, interrupt};
 use rowlock_model::{DbError, Value};
 
-use super::compare::{is_not_distinct, order};
+use super::compare::is_not_distinct;
 use super::{Comparison, format, json, number, pattern, temporal, text};
 use crate::plan::types::network::NetworkFunction;
 use crate::plan::types::{Type, bits, composite, extension, output, range};
@@ -203,10 +203,11 @@ pub enum Function {
     ArrayAppend,
     ArrayPrepend,
     ArrayConcat,
-    ArrayPosition,
-    ArrayRemove,
-    ArrayContains,
-    ArrayOverlaps,
+    /// This function and the next three compare elements. Each has the type of the array.
+    ArrayPosition(Type),
+    ArrayRemove(Type),
+    ArrayContains(Type),
+    ArrayOverlaps(Type),
     ArrayElement,
     /// `array[from:to]`.
     ArraySlice,
@@ -319,8 +320,8 @@ impl Function {
                 | Function::ArrayAppend
                 | Function::ArrayPrepend
                 | Function::ArrayConcat
-                | Function::ArrayPosition
-                | Function::ArrayRemove
+                | Function::ArrayPosition(_)
+                | Function::ArrayRemove(_)
                 | Function::ArrayToString(_)
                 | Function::StringToArray
                 | Function::JsonbBuildObject
@@ -395,10 +396,10 @@ impl Function {
             | F::ArrayAppend
             | F::ArrayPrepend
             | F::ArrayConcat
-            | F::ArrayPosition
-            | F::ArrayRemove
-            | F::ArrayContains
-            | F::ArrayOverlaps
+            | F::ArrayPosition(_)
+            | F::ArrayRemove(_)
+            | F::ArrayContains(_)
+            | F::ArrayOverlaps(_)
             | F::ArrayElement
             | F::ArraySlice
             | F::ArrayToString(_)
@@ -669,7 +670,15 @@ impl Function {
 
     fn call_array(self, args: &[&Value]) -> Result<Value, DbError> {
         use Function as F;
-        let by = Comparison::Plain;
+        let is_same = |a: &Value, b: &Value, array: Type| {
+            let element = match array {
+                Type::Array(element) => *element,
+                other => other,
+            };
+            let [a, b] =
+                [a, b].map(|value| crate::plan::types::key::normalize(value.clone(), element));
+            is_not_distinct(&a, &b, &Comparison::Plain)
+        };
         let of = |list: Vec<Value>| Value::Array(Arc::from(list));
         Ok(match self {
             F::ArrayLength | F::ArrayUpper => {
@@ -698,39 +707,35 @@ impl Function {
                 (Value::Null, other) | (other, Value::Null) => other.clone(),
                 (a, b) => of([items(a), items(b)].concat()),
             },
-            F::ArrayPosition => match args[0] {
+            F::ArrayPosition(ty) => match args[0] {
                 Value::Null => Value::Null,
                 list => items(list)
                     .iter()
-                    .position(|v| is_not_distinct(v, args[1], &by))
+                    .position(|v| is_same(v, args[1], ty))
                     .map_or(Value::Null, |i| Value::Int(i as i64 + 1)),
             },
-            F::ArrayRemove => match args[0] {
+            F::ArrayRemove(ty) => match args[0] {
                 Value::Null => Value::Null,
                 list => of(items(list)
                     .iter()
-                    .filter(|v| !is_not_distinct(v, args[1], &by))
+                    .filter(|v| !is_same(v, args[1], ty))
                     .cloned()
                     .collect()),
             },
-            F::ArrayContains => {
+            F::ArrayContains(ty) => {
                 let list = items(args[0]);
                 Value::Bool(items(args[1]).iter().all(|v| {
                     !v.is_null()
                         && interrupt::may_continue(size_of_val(list))
-                        && list
-                            .iter()
-                            .any(|w| !w.is_null() && order(v, w, &by).is_eq())
+                        && list.iter().any(|w| is_same(v, w, ty))
                 }))
             }
-            F::ArrayOverlaps => {
+            F::ArrayOverlaps(ty) => {
                 let list = items(args[0]);
                 Value::Bool(items(args[1]).iter().any(|v| {
                     !v.is_null()
                         && interrupt::may_continue(size_of_val(list))
-                        && list
-                            .iter()
-                            .any(|w| !w.is_null() && order(v, w, &by).is_eq())
+                        && list.iter().any(|w| is_same(v, w, ty))
                 }))
             }
             F::ArraySlice => {
