@@ -22,6 +22,7 @@ mod prepared;
 mod proxy;
 mod races;
 mod sandbox;
+mod server_evidence;
 mod traffic;
 mod unforced;
 mod warm;
@@ -59,6 +60,7 @@ fn main() {
     trials.extend(proxy::trials(&installed));
     trials.extend(prepared::trials(&installed));
     trials.extend(fallback::trials(&installed));
+    trials.extend(server_evidence::trials(&installed));
     trials.extend(isolation::trials(&installed));
     trials.extend(traffic::trials(&installed));
     trials.extend(races::trials(&installed));

@@ -124,6 +124,11 @@ impl<'a> TableAccesses<'a> {
         self.is_opaque = true;
     }
 
+    /// Returns whether the statements that have been added may run the routine with this `body`.
+    pub fn may_run(&self, body: &str) -> bool {
+        self.is_opaque || self.visited.contains(body)
+    }
+
     /// Determines the tables that `query` reads, and whether the statements that have been added try
     /// to write one of them. The caller fills in the fields of the result that describe the property.
     pub fn coverage(&self, query: &str) -> QueryCoverage {

@@ -33,6 +33,7 @@ use crate::proxy::listener::Listener;
 use crate::proxy::process::Phase;
 use crate::search::run::initial_seeds;
 use crate::search::server::checks::Checks;
+use crate::search::server::stale_functions::StaleFunctions;
 
 /// Collects the requests that have completed since they were last taken.
 #[derive(Debug, Default)]
@@ -167,6 +168,7 @@ impl<'a> Run<'a> {
         execution.virtual_time = Some(since);
         execution.holds_reports = true;
         execution.listeners.attach(Completions::default());
+        StaleFunctions::attach(&mut execution);
         let mut checks = Checks::new(case, None, None, &mut execution)?;
         // The judge decides whether a repeated job is a violation.
         checks.has_fault = true;

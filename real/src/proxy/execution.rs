@@ -297,6 +297,8 @@ pub(crate) struct Execution<'a> {
     /// Real time has then decided whether a timeout or a deadlock check ended a wait first, and the
     /// search does not try the other possibilities.
     pub(crate) has_timed_cycle: bool,
+    /// MariaDB's counter of deadlocks at the start of the run, plus the victims that the run has had.
+    pub(super) known_deadlocks: Option<u64>,
     /// Whether a statement may have changed the schema or locked a whole table.
     pub(crate) has_locked_table: bool,
     /// A copy of the initial rows, with the list of the tables that the run may have written. It is
@@ -343,6 +345,7 @@ impl<'a> Execution<'a> {
             gate_keepers: Vec::new(),
             waits: 0,
             has_timed_cycle: false,
+            known_deadlocks: None,
             has_locked_table: false,
             saved: None,
             activity: Activity::default(),
@@ -447,6 +450,7 @@ impl<'a> Execution<'a> {
             self.note_origin(event, at);
             event
         });
+        self.start_counting_deadlocks();
         self.notify(|listener, run| listener.on_request(run, at, &request));
         self.connections[at].start(request);
     }
@@ -778,6 +782,9 @@ impl<'a> Execution<'a> {
                 };
                 self.events[event].outcome = Some(Outcome::Waits(self.blocker_labels(at)));
             }
+        }
+        for (at, running) in &mut completed {
+            self.recognize_auto_increment_timeout(*at, running);
         }
         // Record the victims of deadlocks first, because their abort is what has let the other
         // statements complete.

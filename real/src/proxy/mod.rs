@@ -9,6 +9,7 @@
 //! stopped when they lock their database file instead.
 
 mod activity;
+mod auto_increment;
 pub(crate) mod connection;
 pub(crate) mod database;
 pub(crate) mod dbms;

@@ -10,9 +10,7 @@ use std::sync::Arc;
 
 use rowlock_codec::command::tokens;
 use rowlock_model::schedule::{ProtocolStep, Statement};
-use rowlock_model::{
-    BatchResult, DbError, Dialect, ErrorClass, Isolation, TransactionStatus, sql_text,
-};
+use rowlock_model::{DbError, Dialect, Isolation, TransactionStatus, sql_text};
 use rowlock_mysql_packets::{
     ANONYMOUS_CONNECTION_ID, Command, Inbox, Login, Outbox, Parameters, kills_anonymous_connection,
 };
@@ -316,21 +314,6 @@ impl Session {
     }
 }
 
-/// Corrects a `result` with MariaDB's error 1467 if its cause was a timeout in a transaction. A deadlock
-/// has the same number and the same warnings, but rolls the transaction back.
-fn recognize_auto_increment_timeout(result: &mut BatchResult, backend: &mut DbSession) {
-    // The query uses no table, so the client can still read the warnings. MySQL ignores the comment.
-    const IN_TRANSACTION: &str = "SELECT 1 FROM DUAL WHERE FALSE /*M! OR @@in_transaction */";
-    if let Some(error) = &mut result.error
-        && &*error.code == "1467"
-        && let Ok(found) = backend.query(IN_TRANSACTION, &[])
-        && !found.rows.is_empty()
-    {
-        error.class = ErrorClass::Contention;
-        result.status = TransactionStatus::InTransaction;
-    }
-}
-
 impl Connection {
     /// Reads the packets that a MySQL server has sent, and queues them for the client. When the
     /// last packet of a reply arrives, marks the running request as complete.
@@ -370,7 +353,6 @@ impl Connection {
             }
             running.result = reply.decode(sql, self.status);
             running.has_matched = reply.has_matched_row();
-            recognize_auto_increment_timeout(&mut running.result, backend);
             let is_reset = request.statement.iter().any(|s| s.is(ProtocolStep::Reset));
             if is_reset && running.result.error.is_none() {
                 running.result.error = backend.query(&session.isolation_sql, &[]).err();

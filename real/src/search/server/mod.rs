@@ -11,6 +11,7 @@ pub(super) mod polling;
 pub(super) mod probe;
 mod serial;
 mod sqlite;
+pub(crate) mod stale_functions;
 mod stalls;
 mod start;
 mod tracer;

@@ -8,6 +8,7 @@ use rowlock_scenarios::Case;
 
 use super::accesses::{Analysis, Tracker};
 use super::lazy::InitialRows;
+use super::stale_functions::StaleFunctions;
 use crate::activity::Activity;
 use crate::halt::{Halt, Interrupt};
 use crate::proxy::database::{CatalogFacts, Database};
@@ -97,6 +98,7 @@ impl Database {
         let mut run = Execution::new(self, policy, interrupt)?;
         run.histories = std::mem::take(histories);
         run.listeners.attach(rows.clone());
+        StaleFunctions::attach(&mut run);
         let result = run.prepare(case).and_then(|()| work(&mut run));
         *histories = std::mem::take(&mut run.histories);
         // Check these first. A wrong SQLite file or a table that was left empty may have caused any

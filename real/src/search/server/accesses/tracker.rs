@@ -79,6 +79,12 @@ impl Analysis {
         })
     }
 
+    /// Returns whether the statements in `sql` may do more than the analysis can follow, such as change
+    /// the schema.
+    pub(in crate::search) fn has_unknown_effects(&self, sql: &str) -> bool {
+        self.catalog.effects(sql, &[], false).footprint.is_global
+    }
+
     /// Returns what the statements in `sql` can access.
     pub(in crate::search) fn reach(&self, sql: &str) -> Reach {
         let effects = self.catalog.effects(sql, &[], false);

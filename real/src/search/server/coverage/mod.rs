@@ -156,7 +156,7 @@ impl Listener for WriteLog {
 
 /// Lists the definitions of the database. The list is empty if the catalog cannot be read, so that
 /// no query is known to read a table.
-fn read_definitions(run: &mut Execution<'_>, dialect: Dialect) -> Vec<Definition> {
+pub(super) fn read_definitions(run: &mut Execution<'_>, dialect: Dialect) -> Vec<Definition> {
     let sql = match dialect {
         Dialect::Postgres => include_str!("postgres.sql"),
         Dialect::MySql | Dialect::MariaDb => include_str!("mysql.sql"),
