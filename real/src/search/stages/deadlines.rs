@@ -61,8 +61,6 @@ pub(crate) fn find_expiry(
     options: &SearchOptions<'_>,
 ) -> Result<Expiry, Halt> {
     let processes = &options.case.processes;
-    let max_delay_ms = options.case.bounds.max_delay_ms;
-    let long_delay_ms = Expiry::longest_trial_ms(max_delay_ms);
     let mut expiry = Expiry::NotSeen;
     // Without a prefix, the processes would alternate. Any first move makes them run one by one.
     let mut starts = vec![vec![(0, Move::Proceed(0, 0))]];
@@ -78,67 +76,125 @@ pub(crate) fn find_expiry(
             let paused = (!is_serial)
                 .then(|| run(runner, options, &order))
                 .transpose()?;
-            let usual = paused.as_ref().unwrap_or(&serial);
-            let after = |runner: &mut dyn Runner, ms| delayed(runner, options, usual, length, ms);
-            let long = after(runner, long_delay_ms)?;
-            if are_alike(usual, &long) && usual.final_values == long.final_values {
-                continue;
-            }
-            let short = after(runner, max_delay_ms)?;
-            let switches = |again: &RunRecord| {
-                has_switched_value([usual, &long, &short, again].map(|it| &*it.final_values))
+            let mut pause = Pause {
+                runner,
+                options,
+                usual: paused.as_ref().unwrap_or(&serial),
+                length,
             };
-            if !are_alike(usual, &short)
-                || (switches(usual) && switches(&run(runner, options, &usual.path.order())?))
-            {
-                if !options.case.has_default_max_delay {
-                    return Ok(Expiry::WithinMaxDelay);
-                }
-                expiry = expiry.max(Expiry::WithinMaxDelay);
-            }
-            if are_alike(&short, &long) {
-                let found = Expiry::LongLease {
-                    delay_ms: long_delay_ms,
-                };
-                if options.case.has_default_max_delay
-                    && expiry < found
-                    && short.final_values != long.final_values
-                {
-                    // A deadline between the two delays may have changed only a value.
-                    let longer = after(runner, long_delay_ms.saturating_mul(2))?;
-                    let switches = |again: &RunRecord| {
-                        has_switched_value(
-                            [&short, &longer, &long, again].map(|it| &*it.final_values),
-                        )
-                    };
-                    if switches(&short) && switches(&after(runner, max_delay_ms)?) {
-                        expiry = found;
-                    }
-                }
-                continue;
-            }
-            expiry = expiry.max(Expiry::BeyondMaxDelay);
-            // A process that has noticed a deadline at an earlier point does not owe it to this commit.
-            let writer = order[..length].last().map(|(process, _)| *process);
-            let mut has_rival = false;
-            for at in 0..processes.len() {
-                if work(&short, |it| it == at) != work(&long, |it| it == at) {
-                    has_rival |= affected.insert(at) && writer.is_some_and(|writer| writer != at);
-                }
-            }
-            if has_rival && options.case.has_default_max_delay {
-                let mut delay_ms = long_delay_ms;
-                for shorter_ms in LEASE_FACTORS.map(|factor| factor * max_delay_ms) {
-                    if are_alike(&after(runner, shorter_ms)?, &long) {
-                        delay_ms = shorter_ms;
-                        break;
-                    }
-                }
-                expiry = expiry.max(Expiry::LongLease { delay_ms });
+            expiry = pause.examine(expiry, &mut affected)?;
+            if expiry == Expiry::WithinMaxDelay && !options.case.has_default_max_delay {
+                return Ok(expiry);
             }
         }
     }
     Ok(expiry)
+}
+
+/// A point of a run at which delays are tried.
+struct Pause<'a> {
+    runner: &'a mut dyn Runner,
+    options: &'a SearchOptions<'a>,
+    /// The run without a delay.
+    usual: &'a RunRecord,
+    /// The number of its steps that precede the delay.
+    length: usize,
+}
+
+impl Pause<'_> {
+    /// Returns the greater of `known` and the expiry that the delays at this point show. `affected` has the
+    /// processes that have noticed a distant deadline at an earlier point of the run.
+    fn examine(&mut self, known: Expiry, affected: &mut BTreeSet<usize>) -> Result<Expiry, Halt> {
+        let usual = self.usual;
+        let case = self.options.case;
+        let short_ms = case.bounds.max_delay_ms;
+        let long_ms = Expiry::longest_trial_ms(short_ms);
+        let long = self.delayed(long_ms)?;
+        if are_alike(usual, &long) && usual.final_values == long.final_values {
+            return Ok(known);
+        }
+        let short = self.delayed(short_ms)?;
+        let mut expiry = known;
+        if !are_alike(usual, &short) || self.switches_value(0, [usual, &short, &long])? {
+            expiry = expiry.max(Expiry::WithinMaxDelay);
+        }
+        let longest = Expiry::LongLease { delay_ms: long_ms };
+        if !are_alike(&short, &long) {
+            expiry = expiry.max(Expiry::BeyondMaxDelay);
+            if self.has_new_rival(&short, &long, affected) && case.has_default_max_delay {
+                let delay_ms = self.shortest_delay_like(&long)?.unwrap_or(long_ms);
+                expiry = expiry.max(Expiry::LongLease { delay_ms });
+            }
+        } else if case.has_default_max_delay
+            && expiry < longest
+            && short.final_values != long.final_values
+        {
+            let longer = self.delayed(long_ms.saturating_mul(2))?;
+            if self.switches_value(short_ms, [&short, &long, &longer])? {
+                expiry = longest;
+            }
+        }
+        Ok(expiry)
+    }
+
+    /// Returns whether a deadline between the delays of the first two `runs` has [switched a
+    /// value](has_switched_value). The first run has a delay of `first_ms`, and the third has the longest.
+    fn switches_value(&mut self, first_ms: u64, runs: [&RunRecord; 3]) -> Result<bool, Halt> {
+        let [before, after, later] = runs.map(|run| &*run.final_values);
+        // The first run is repeated only if that can decide.
+        Ok(has_switched_value([before, later, after, before])
+            && has_switched_value([before, later, after, &self.delayed(first_ms)?.final_values]))
+    }
+
+    /// Returns whether a process other than the one that has just committed makes other steps after the
+    /// `long` delay than after the `short` one. A process in `affected` does not owe that to this commit.
+    fn has_new_rival(
+        &self,
+        short: &RunRecord,
+        long: &RunRecord,
+        affected: &mut BTreeSet<usize>,
+    ) -> bool {
+        let earlier = self.usual.path.steps.iter().take(self.length);
+        let writer = earlier.map(|step| step.choice.0).next_back();
+        let mut has_rival = false;
+        for at in 0..self.options.case.processes.len() {
+            if work(short, |it| it == at) != work(long, |it| it == at) {
+                has_rival |= affected.insert(at) && writer.is_some_and(|writer| writer != at);
+            }
+        }
+        has_rival
+    }
+
+    /// Returns the first delay of the [`LEASE_FACTORS`] after which the programs behave as in the run `long`.
+    fn shortest_delay_like(&mut self, long: &RunRecord) -> Result<Option<u64>, Halt> {
+        let max_delay_ms = self.options.case.bounds.max_delay_ms;
+        for delay_ms in LEASE_FACTORS.map(|factor| factor * max_delay_ms) {
+            if are_alike(&self.delayed(delay_ms)?, long) {
+                return Ok(Some(delay_ms));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Repeats the usual run with a delay of `delay_ms`, or without one if that is 0.
+    fn delayed(&mut self, delay_ms: u64) -> Result<RunRecord, Halt> {
+        let mut order = self.usual.path.order();
+        // A run can only be delayed by the maximum of its case.
+        let case = &mut self.options.case.clone();
+        if delay_ms > 0 {
+            case.bounds.max_delay_ms = delay_ms;
+            let delay = Move::Delay(Duration::from_millis(delay_ms));
+            order.insert(self.length.min(order.len()), (0, delay));
+        }
+        run(
+            self.runner,
+            &SearchOptions {
+                case,
+                ..*self.options
+            },
+            &order,
+        )
+    }
 }
 
 fn run(
@@ -175,22 +231,6 @@ fn pauses(path: &Path) -> Vec<(usize, Order)> {
         }
     }
     pauses
-}
-
-/// Repeats the run `usual` with a delay of `delay_ms` after `length` steps.
-fn delayed(
-    runner: &mut dyn Runner,
-    options: &SearchOptions<'_>,
-    usual: &RunRecord,
-    length: usize,
-    delay_ms: u64,
-) -> Result<RunRecord, Halt> {
-    // A run can only be delayed by the maximum of its case.
-    let case = &mut options.case.clone();
-    case.bounds.max_delay_ms = delay_ms;
-    let mut order = usual.path.order();
-    order.insert(length, (0, Move::Delay(Duration::from_millis(delay_ms))));
-    run(runner, &SearchOptions { case, ..*options }, &order)
 }
 
 /// Returns the steps of a run that belong to the processes which `is_selected` accepts, without faults
