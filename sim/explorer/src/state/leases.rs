@@ -6,13 +6,17 @@
 //!
 //! The experiment therefore runs the processes one after another. After each commit, it runs every
 //! rival twice: shortly before a distant deadline, and just after it. The deadline is a lease if the
-//! rival gets other results in the two runs, but would not have got them without that commit.
+//! two runs differ in a way in which they would not have differed without that commit.
+//!
+//! The runs may differ only in a value that is returned or stored, such as the name of an owner. To tell
+//! such a value from a reading of the clock, each run is repeated a little farther from the deadline. A
+//! reading changes again, whereas a value that the deadline has switched stays the same.
 
 use std::collections::BTreeSet;
 
 use rowlock_engine::database::Response;
 use rowlock_model::schedule::Choice;
-use rowlock_model::{QueryResult, Value, work};
+use rowlock_model::{Row, Value, work};
 
 use super::choices::is_work;
 use super::delays::grid_steps;
@@ -32,25 +36,66 @@ const TOLERANCE_MICROS: i64 = 2 * SECOND_MICROS;
 /// How long before a deadline the earlier run of a rival begins. The rival may sleep for that long.
 const LEAD_MICROS: i64 = 10 * MINUTE_MICROS;
 
+/// How much farther from the deadline a run is repeated. Both the minute and the second then differ.
+const REPETITION_MICROS: i64 = 97 * SECOND_MICROS;
+
 /// The number of sleeps for which a rival is followed.
 const SLEEPS_MAX: usize = 2;
 
 /// The number of steps after which a run of the experiment ends, since a worker may never exit.
 const STEPS_MAX: usize = 1_000;
 
-/// The part of a response that does not vary with the time at which it is given: whether it is an
-/// error, and for each statement the numbers of returned and of affected rows, and the number of its
-/// values that are false or NULL. A function that has not got a lease often returns such a value.
-type Outline = (bool, Vec<(usize, u64, usize)>);
+/// One result of a rival's run: the reply to a statement, an error, or the final rows of a table.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Output {
+    is_error: bool,
+    affected: u64,
+    rows: Vec<Row>,
+}
 
-fn outline(response: &Response) -> Outline {
-    let counts = |reply: &QueryResult| {
-        let values = reply.rows.iter().flat_map(|row| row.iter());
-        let refusals = values.filter(|value| matches!(value, Value::Bool(false) | Value::Null));
-        (reply.rows.len(), reply.affected, refusals.count())
-    };
-    let replies = response.replies().iter().map(counts);
-    (response.error().is_some(), replies.collect())
+impl Output {
+    fn of_response(response: &Response) -> impl Iterator<Item = Output> {
+        let replies = response.replies().iter().map(|reply| Output {
+            is_error: false,
+            affected: reply.affected,
+            rows: reply.rows.to_vec(),
+        });
+        replies.chain(response.error().map(|_| Output {
+            is_error: true,
+            ..Output::default()
+        }))
+    }
+
+    /// Returns whether two outputs differ at most in their values.
+    fn has_shape_of(&self, other: &Output) -> bool {
+        let shape = |it: &Output| (it.is_error, it.affected, it.rows.len(), it.values().count());
+        shape(self) == shape(other)
+    }
+
+    fn values(&self) -> impl Iterator<Item = &Value> {
+        self.rows.iter().flat_map(|row| row.iter())
+    }
+}
+
+/// A difference between the runs of a rival before and after a deadline.
+#[derive(Debug, PartialEq)]
+enum Switch {
+    /// The runs differ in their errors, or in their numbers of statements or of rows.
+    Shape,
+    /// The first value has become the second. `None` stands for one that varies with the clock.
+    Value(Option<Value>, Option<Value>),
+}
+
+/// Returns the values in `outputs`, with `None` for each one that is not the same in a `repetition` of their run.
+fn steady_values(outputs: &[Output], repetition: &[Output]) -> Vec<Option<Value>> {
+    let mut values = Vec::new();
+    for (at, output) in outputs.iter().enumerate() {
+        let repeated = repetition.get(at).filter(|it| it.has_shape_of(output));
+        let mut repeated = repeated.into_iter().flat_map(Output::values);
+        let steady = |value| repeated.next().filter(|again| *again == value).cloned();
+        values.extend(output.values().map(steady));
+    }
+    values
 }
 
 /// Returns the length of a lease that ends in `micros`, rounded up to minutes. Returns `None` if a
@@ -126,8 +171,9 @@ impl GlobalState {
             let mut noticed = Vec::new();
             for rival in (0..self.state.processes.len()).filter(|at| Some(*at) != writer) {
                 for length in &lengths {
-                    if self.notices_deadline(rival, *length)? {
-                        noticed.push((rival, *length));
+                    let switches = self.switches_at_deadline(rival, *length)?;
+                    if !switches.is_empty() {
+                        noticed.push((rival, *length, switches));
                     }
                 }
             }
@@ -135,8 +181,9 @@ impl GlobalState {
                 continue;
             }
             self.undo_to(before);
-            for (rival, length) in noticed {
-                if !self.notices_deadline(rival, length)? {
+            for (rival, length, switches) in noticed {
+                let unrelated = self.switches_at_deadline(rival, length)?;
+                if switches.iter().any(|switch| !unrelated.contains(switch)) {
                     longest = longest.max(Some(length));
                 }
             }
@@ -171,36 +218,57 @@ impl GlobalState {
         deadlines.into_iter().filter_map(length).collect()
     }
 
-    /// Returns whether `rival` gets other results once `length` microseconds have passed than shortly
-    /// before that.
-    fn notices_deadline(&mut self, rival: usize, length: i64) -> Result<bool, ExploreError> {
+    /// Returns how the run of `rival` once `length` microseconds have passed differs from its run
+    /// shortly before that.
+    fn switches_at_deadline(
+        &mut self,
+        rival: usize,
+        length: i64,
+    ) -> Result<Vec<Switch>, ExploreError> {
         if self.state.processes[rival].phase != Phase::Running {
-            return Ok(false);
+            return Ok(Vec::new());
         }
-        let start = self.mark();
-        let early = self.run_alone_after(rival, length - LEAD_MICROS)?;
-        self.undo_to(start);
-        let late = self.run_alone_after(rival, length + 2 * TOLERANCE_MICROS)?;
-        self.undo_to(start);
-        Ok(early != late)
+        let before = length - LEAD_MICROS;
+        let after = length + 2 * TOLERANCE_MICROS;
+        let mut early = self.run_alone_after(rival, before)?;
+        let mut late = self.run_alone_after(rival, after)?;
+        let pairs = early.iter().zip(&late);
+        let comparable = pairs.take_while(|(a, b)| a.has_shape_of(b)).count();
+        let mut switches = Vec::new();
+        if comparable < early.len().max(late.len()) {
+            switches.push(Switch::Shape);
+        }
+        early.truncate(comparable);
+        late.truncate(comparable);
+        if early != late {
+            let earlier = self.run_alone_after(rival, before - REPETITION_MICROS)?;
+            let later = self.run_alone_after(rival, after + REPETITION_MICROS)?;
+            let old = steady_values(&early, &earlier).into_iter();
+            let changes = old.zip(steady_values(&late, &later));
+            let changes = changes.filter(|(old, new)| old != new);
+            switches.extend(changes.map(|(old, new)| Switch::Value(old, new)));
+        }
+        Ok(switches)
     }
 
-    /// Lets `pause` microseconds pass, runs only `process`, and returns the responses that it gets.
-    fn run_alone_after(
-        &mut self,
-        process: usize,
-        pause: i64,
-    ) -> Result<Vec<Outline>, ExploreError> {
-        let mut responses = Vec::new();
+    /// Lets `pause` microseconds pass, runs only `process`, and restores the state. Returns the responses
+    /// that the process has got, followed by the rows that it has left if it has committed anything.
+    fn run_alone_after(&mut self, process: usize, pause: i64) -> Result<Vec<Output>, ExploreError> {
+        let start = self.mark();
+        let mut outputs = Vec::new();
+        let mut has_committed = false;
         let mut next = Some(Choice::Advance(pause));
         let mut may_start = self.outstanding(process).next().is_some();
         let mut sleeps = 0;
         for _ in 0..STEPS_MAX {
+            let committed = self.db.committed_version();
             match next {
-                Some(choice) if self.goes_on_after(choice)? => {}
+                Some(choice) if self.goes_on_after(choice)? => {
+                    has_committed |= is_work(choice) && self.db.committed_version() != committed;
+                }
                 _ => break,
             }
-            responses.extend(self.effects.response.as_ref().map(outline));
+            outputs.extend(self.effects.response.iter().flat_map(Output::of_response));
             let mut enabled = Vec::from_iter(self.late_start(process).filter(|_| may_start));
             may_start = false;
             self.work_choices(&mut enabled);
@@ -214,7 +282,29 @@ impl GlobalState {
                 next = wait.filter(|by| waits.contains(by)).map(Choice::Advance);
             }
         }
-        Ok(responses)
+        if has_committed {
+            outputs.extend(self.final_rows());
+        }
+        self.undo_to(start);
+        Ok(outputs)
+    }
+
+    /// Returns the committed rows of each table.
+    fn final_rows(&self) -> Vec<Output> {
+        // The server would count every column as observed, which weakens the reductions of the search.
+        let mut copy = self.db.clone();
+        let tables = copy.tables().into_iter();
+        let read = |table: String| {
+            let sql = format!("SELECT {} FROM {table}", copy.select_list(&table));
+            let query = copy.prepare(&sql);
+            let rows = copy.query(query, &[]);
+            Output {
+                is_error: rows.is_err(),
+                affected: 0,
+                rows: rows.unwrap_or_default(),
+            }
+        };
+        tables.map(read).collect()
     }
 }
 
