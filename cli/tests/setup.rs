@@ -151,6 +151,8 @@ fn the_output_of_sqlite3_loads() {
         CREATE TABLE sqlite_stat1(tbl,idx,stat);
         INSERT INTO counter VALUES(1,0,replace('a\nb','\n',char(10)));
         INSERT INTO counter VALUES(2,0,unistr('a\u000ab'));
+        CREATE TABLE bounds(low real, high real);
+        INSERT INTO bounds VALUES(-Inf,Inf);
         ANALYZE sqlite_schema;
         INSERT INTO sqlite_stat1 VALUES('counter',NULL,'2');
         PRAGMA writable_schema=ON;
@@ -164,6 +166,76 @@ fn the_output_of_sqlite3_loads() {
     );
     let directory = project(&[("dump.sql", dump), ("race.toml", &text)]);
     rowlock(&directory, &["check", "race.toml"], 0);
+}
+
+/// Checks a lost update on a dump, and returns the output on one line.
+#[track_caller]
+fn check_dump(database: &str, dump: &str, code: i32) -> String {
+    let text = scenario(database, "setup_file = 'dump.sql'");
+    let directory = project(&[("dump.sql", dump), ("race.toml", &text)]);
+    let output = rowlock(&directory, &["check", "race.toml"], code);
+    Vec::from_iter(output.split_whitespace()).join(" ")
+}
+
+#[test]
+fn a_dump_may_have_statistics_and_disable_its_triggers() {
+    // These are statements of `pg_dump --statistics` and `pg_dump --data-only --disable-triggers`, version 18.
+    let dump = "-- PostgreSQL database dump
+        CREATE TABLE public.parent (id int PRIMARY KEY);
+        CREATE TABLE public.counter (n int, parent int REFERENCES public.parent);
+        ALTER TABLE public.counter DISABLE TRIGGER ALL;
+        INSERT INTO public.counter VALUES (0, 1);
+        ALTER TABLE public.counter ENABLE TRIGGER ALL;
+        INSERT INTO public.parent VALUES (1);
+        SELECT * FROM pg_catalog.pg_restore_relation_stats(
+            'version', '180006'::integer, 'schemaname', 'public', 'relname', 'counter',
+            'relpages', '1'::integer, 'reltuples', '1'::real
+        );";
+    assert_contains(&check_dump("postgres", dump, 1), "violated: both count");
+    let orphan = format!("{dump} INSERT INTO counter VALUES (0, 2);");
+    assert_contains(&check_dump("postgres", &orphan, 2), "23503");
+    let left_disabled = format!("{dump} ALTER TABLE counter DISABLE TRIGGER ALL;");
+    let text = check_dump("postgres", &left_disabled, 3);
+    assert_contains(&text, "disabled foreign key triggers");
+}
+
+#[test]
+fn a_dump_of_a_cluster_loads_if_one_database_has_objects() {
+    // These are lines of `pg_dumpall`, version 18.
+    let database = |name: &str| {
+        format!(
+            "-- Database \"{name}\" dump\n-- PostgreSQL database dump\n\
+             -- Name: {name}; Type: DATABASE; Schema: -; Owner: app\n\
+             CREATE DATABASE {name} WITH TEMPLATE = template0 LOCALE = 'C.UTF-8';\n\\connect {name}\n\
+             -- Name: counter; Type: TABLE; Schema: public; Owner: app\n\
+             CREATE TABLE public.counter (n int); ALTER TABLE public.counter OWNER TO app;\n\
+             INSERT INTO public.counter VALUES (0);\n"
+        )
+    };
+    let cluster = |databases: &str| {
+        format!(
+            "-- PostgreSQL database cluster dump\nCREATE ROLE app;\nCREATE ROLE postgres;\n\
+             -- Database \"template1\" dump\n\\connect template1\n{databases}\
+             -- Database \"postgres\" dump\n\\connect postgres\n\
+             -- PostgreSQL database cluster dump complete\n"
+        )
+    };
+    let text = check_dump("postgres", &cluster(&database("app")), 1);
+    assert_contains(&text, "violated: both count");
+    let text = check_dump("postgres", &cluster(&(database("a") + &database("b"))), 2);
+    assert_contains(&text, "several databases (a, b)");
+}
+
+#[test]
+fn a_dump_in_the_ansi_mode_loads() {
+    // These are statements of `mysqldump --compatible=ansi`, version 9.7.
+    let dump = r#"/*!40101 SET @OLD_SQL_MODE=@@SQL_MODE, SQL_MODE='NO_AUTO_VALUE_ON_ZERO,ANSI' */;
+        CREATE TABLE "counter" ("n" int DEFAULT NULL, "order" varchar(20) DEFAULT 'a"b');
+        /*!50003 CREATE*/ /*!50017 DEFINER="root"@"localhost"*/ /*!50003 TRIGGER "g" BEFORE INSERT ON "counter"
+            FOR EACH ROW SET NEW.n = length("abc") */;
+        /*!40101 SET SQL_MODE=@OLD_SQL_MODE */;
+        INSERT INTO counter VALUES (0, "text");"#;
+    assert_contains(&check_dump("mysql", dump, 1), "1 row (3)");
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Translates a script written for the `mysql` or `mariadb` client, such as the output of
 //! `mysqldump`, into SQL that a server accepts.
 //!
-//! The translation only replaces bytes with spaces and semicolons, so a position in it is also a
+//! The translation only replaces single bytes, mostly with spaces, so a position in it is also a
 //! position in the script.
 
 use std::ops::Range;
 
 use crate::Dialect;
-use crate::sql_text::{self, follows_word, skip_quoted_or_comment};
+use crate::sql_text::{self, Statement, follows_word, skip_quoted_or_comment};
 
 /// The maximum length, in bytes, of a delimiter that the `mysql` and `mariadb` clients keep from a
 /// `DELIMITER` command.
@@ -28,6 +28,15 @@ const NO_AUTOCOMMIT: &str = "set autocommit=0";
 /// The beginnings of the statements with which a dump creates and selects its database.
 const DATABASE: [&str; 3] = ["CREATE DATABASE ", "/*!40000 DROP DATABASE ", "USE "];
 
+/// The statement with which the dump of `--compatible=ansi` enters that mode, and the end of its list of modes.
+const ENTER_ANSI: [&str; 2] = [
+    "/*!40101 SET @OLD_SQL_MODE=@@SQL_MODE, SQL_MODE='NO_AUTO_VALUE_ON_ZERO",
+    ",ANSI'",
+];
+
+/// The statement with which a dump restores the SQL mode.
+const RESTORE_MODE: &str = "/*!40101 SET SQL_MODE=@OLD_SQL_MODE ";
+
 /// A script for the `mysql` or `mariadb` client, translated into SQL that a server accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Translation {
@@ -41,7 +50,7 @@ pub struct Translation {
 
 /// Applies the `DELIMITER` commands of a script. From a dump, also removes what refers to the
 /// server that it was taken from: the replication state, the owners of views and stored programs,
-/// and the name of the database.
+/// and the name of the database. A dump in the mode `ANSI` becomes an ordinary one.
 pub fn translate(script: &str) -> Translation {
     let starts =
         |line: &str| line.starts_with("-- MySQL dump") || line.starts_with("-- MariaDB dump");
@@ -67,6 +76,7 @@ pub fn translate(script: &str) -> Translation {
         translation.blank(line);
     }
     if is_dump {
+        translation.leave_ansi_mode(script);
         translation.detach_from_server(script);
     }
     translation
@@ -112,6 +122,29 @@ fn unquoted_offsets(script: &str, range: Range<usize>) -> impl Iterator<Item = u
     })
 }
 
+/// Returns the bytes of the names that `--compatible=ansi` has put in double quotes. The text of a stored program is
+/// in a mode of its own, so its double quotes can enclose strings.
+fn ansi_names(sql: &str) -> Vec<Range<usize>> {
+    let Some(statement) = Statement::batch(sql, Dialect::MySql).next() else {
+        return Vec::new();
+    };
+    let kinds = ["table", "view", "trigger", "function", "procedure", "event"];
+    let kind = statement
+        .find(1, &kinds)
+        .and_then(|at| statement.keyword(at));
+    let end = match kind.filter(|_| statement.is(0, &["create"])) {
+        Some("trigger") => statement.find(1, &["row"]).unwrap_or(0),
+        Some("function" | "procedure" | "event") => 0,
+        _ => statement.tokens().len(),
+    };
+    let tokens = (0..end).map(|at| statement.bytes(at..at + 1));
+    Vec::from_iter(tokens.filter(|bytes| {
+        let name = sql[bytes.clone()].strip_prefix('"');
+        let name = name.and_then(|rest| rest.strip_suffix('"'));
+        name.is_some_and(|name| !name.contains(['"', '`']))
+    }))
+}
+
 impl Translation {
     /// Replaces a range with spaces, keeping its line breaks.
     fn blank(&mut self, range: Range<usize>) {
@@ -153,6 +186,33 @@ impl Translation {
         }
     }
 
+    /// Gives backticks to the names in the dump of `--compatible=ansi`, and removes that mode. Nothing else in a dump
+    /// depends on it. Even a real server needs this for a trigger, which is defined in the mode of its body.
+    fn leave_ansi_mode(&mut self, script: &str) {
+        let [before_mode, mode] = ENTER_ANSI;
+        let mut is_ansi = false;
+        for range in &self.statements {
+            let sql = &script[range.clone()];
+            if sql
+                .strip_prefix(before_mode)
+                .is_some_and(|rest| rest.starts_with(mode))
+            {
+                is_ansi = true;
+                let at = range.start + before_mode.len();
+                let end = format!("{:1$}", "'", mode.len());
+                self.sql.replace_range(at..at + mode.len(), &end);
+            } else if sql.starts_with(RESTORE_MODE) {
+                is_ansi = false;
+            } else if is_ansi {
+                for name in ansi_names(sql) {
+                    for quote in [name.start, name.end - 1].map(|at| range.start + at) {
+                        self.sql.replace_range(quote..=quote, "`");
+                    }
+                }
+            }
+        }
+    }
+
     fn detach_from_server(&mut self, script: &str) {
         let statements = self.statements.iter().map(|range| &script[range.clone()]);
         // A dump without comments has no headings, but this statement for each of its databases.
@@ -174,12 +234,16 @@ impl Translation {
                 self.blank(range.start..range.end + semicolon);
                 continue;
             }
+            let precedes_name = |at: usize, prefix: &str| {
+                let rest = script[at..].strip_prefix(prefix);
+                rest.is_some_and(|rest| rest.starts_with(['`', '"']))
+            };
             let is_definer =
-                |at: &usize| script[*at..].starts_with("DEFINER=`") && !follows_word(script, *at);
+                |at: &usize| precedes_name(*at, "DEFINER=") && !follows_word(script, *at);
             if let Some(at) = unquoted_offsets(script, range.clone()).find(is_definer) {
                 let name = |at| skip_quoted_or_comment(script, at, Dialect::MySql).unwrap_or(at);
                 let user = name(at + "DEFINER=".len());
-                let end = if script[user..].starts_with("@`") {
+                let end = if precedes_name(user, "@") {
                     name(user + 1)
                 } else {
                     user

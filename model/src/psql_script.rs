@@ -10,26 +10,29 @@
 //! * The module `roles` creates the roles that row-level security depends on, and removes the ownership
 //!   and the privileges of the roles that do not exist.
 //! * The module `dump` adapts what `pg_dump` writes for options such as `--clean` and `--create`.
+//! * The module `cluster` selects one database from the output of `pg_dumpall`.
 
+mod cluster;
 mod dump;
 mod roles;
 
+use std::borrow::Cow;
 use std::ops::Range;
 
-use self::dump::Dump;
+use self::dump::{Dump, Target};
 use self::roles::Roles;
 pub use self::roles::ServerRoles;
 use crate::sql_text::{first_statement, skip_quoted_or_comment, statements, unquote};
 use crate::{DbError, Dialect, setup_script};
 
-/// A script for `psql`, such as the output of `pg_dump`, translated into plain SQL.
+/// A script for a database's client, such as the output of `pg_dump`, translated into plain SQL.
 #[derive(Clone, Debug, Default)]
 pub struct Translation {
     /// The SQL text.
     pub sql: String,
-    /// An `unsupported` error for each construct that has no translation, and error 22P04 for each
-    /// `COPY` whose data is malformed. Each has its position in the script. The text must not be
-    /// used as a setup unless this is empty.
+    /// An `unsupported` error for each construct that has no translation, and another error for
+    /// malformed data of `COPY` or a dump of several databases. Each has its position in the script.
+    /// The text must not be used as a setup unless this is empty.
     pub problems: Vec<DbError>,
     /// A clause of the scope for each part of the script that is left out although it can affect a
     /// session, such as the settings of a role.
@@ -80,7 +83,7 @@ impl Translation {
     }
 
     /// Appends `sql` in place of the bytes `source` of the script.
-    fn replace(&mut self, source: Range<usize>, sql: &str) {
+    pub(crate) fn replace(&mut self, source: Range<usize>, sql: &str) {
         if sql.is_empty() {
             return self.blank(source.len());
         }
@@ -94,25 +97,87 @@ impl Translation {
     }
 }
 
-/// Translates the `psql` script `script` into plain SQL, for a new server. `setup` has all the scripts
+/// Translates the `psql` script `script` into plain SQL, for a new simulated server. `setup` has all the scripts
 /// that set up the database, including this one.
 pub fn translate(script: &str, setup: &[String]) -> Translation {
-    translate_on(script, setup, ServerRoles::default())
+    translate_for_simulator(script, setup, ServerRoles::default())
 }
 
-/// Like [`translate`], for a server that may already have roles.
+/// Like [`translate`], for a simulated server that may already have roles.
+pub fn translate_for_simulator(script: &str, setup: &[String], server: ServerRoles) -> Translation {
+    translate_setup(script, setup, server, Target::Other)
+}
+
+/// Like [`translate`], for a real server that may already have roles.
 pub fn translate_on(script: &str, setup: &[String], server: ServerRoles) -> Translation {
-    translate_for_roles(script, &Roles::new(script, setup, server))
+    let target = if server.is_shared {
+        Target::Other
+    } else {
+        Target::TemporaryServer
+    };
+    translate_setup(script, setup, server, target)
+}
+
+fn translate_setup(
+    script: &str,
+    setup: &[String],
+    server: ServerRoles,
+    target: Target,
+) -> Translation {
+    let setup = setup
+        .iter()
+        .filter_map(|script| cluster::reduce(script).ok());
+    let setup = Vec::from_iter(setup);
+    translate_one_database(script, |script| {
+        translate_for_roles(script, &Roles::new(script, &setup, server), target)
+    })
 }
 
 /// Translates a script that runs concurrently with other sessions, such as a migration. Unlike in a
 /// setup, statements about unknown roles, such as `GRANT`, are kept, because they can take locks.
 pub fn translate_concurrent(script: &str) -> Translation {
-    translate_for_roles(script, &Roles::default())
+    translate_one_database(script, |script| {
+        translate_for_roles(script, &Roles::default(), Target::Other)
+    })
 }
 
-fn translate_for_roles(script: &str, roles: &Roles) -> Translation {
-    let is_dump = script.contains(dump::HEADING);
+/// Returns the [omissions](Translation::omissions) of a script.
+pub fn omissions(script: &str) -> Vec<String> {
+    // A translation can be costly, and only a dump with one of these lines has omissions.
+    let starts = ["\\connect ", "-- Statistics for Name: "];
+    let may_omit = |line: &str| starts.iter().any(|start| line.starts_with(start));
+    if !script.lines().any(may_omit) {
+        return Vec::new();
+    }
+    translate_concurrent(script).omissions
+}
+
+/// Returns whether a script has the output of `pg_dump`.
+pub fn is_dump(script: &str) -> bool {
+    script.contains(dump::HEADING)
+}
+
+/// Calls `translate` with the script, from which the other databases of a cluster have been removed.
+fn translate_one_database(
+    script: &str,
+    translate: impl FnOnce(&str) -> Translation,
+) -> Translation {
+    match cluster::reduce(script) {
+        Ok(Cow::Borrowed(script)) => translate(script),
+        Ok(Cow::Owned(reduced)) => {
+            let mut translation = translate(&reduced);
+            translation.omissions.push(cluster::OMISSION.to_owned());
+            translation
+        }
+        Err(problem) => Translation {
+            problems: vec![problem],
+            ..Translation::default()
+        },
+    }
+}
+
+fn translate_for_roles(script: &str, roles: &Roles, target: Target) -> Translation {
+    let is_dump = is_dump(script);
     let connects = script.lines().any(|line| line.starts_with("\\connect "));
     let mut dump = Dump::default();
     let mut out = Translation::default();
@@ -146,7 +211,7 @@ fn translate_for_roles(script: &str, roles: &Roles) -> Translation {
         };
         at = start + statement.len();
         let words = words(statement);
-        let adapted = is_dump.then(|| dump.adapt(statement, &words, roles));
+        let adapted = is_dump.then(|| dump.adapt(statement, &words, roles, target));
         if let Some(sql) = adapted.flatten() {
             out.replace(start..at, &sql);
         } else if starts_with(&words, &["copy"]) && after(&words, &["from", "stdin"]).is_some() {
@@ -438,6 +503,14 @@ mod tests {
             DROP MATERIALIZED VIEW IF EXISTS \"S\".v; CREATE SCHEMA IF NOT EXISTS public; \
             DROP TABLE later;";
         assert_eq!(translate_dump(clean, ServerRoles::default()), expected);
+    }
+
+    #[test]
+    fn a_temporary_server_suspends_foreign_keys_with_a_setting() {
+        let data = "ALTER TABLE s.t DISABLE TRIGGER ALL; ALTER TABLE s.t ENABLE TRIGGER ALL;";
+        let expected = "ALTER TABLE s.t DISABLE TRIGGER USER; SET session_replication_role = replica; \
+            ALTER TABLE s.t ENABLE TRIGGER USER; RESET session_replication_role;";
+        assert_eq!(translate_dump(data, ServerRoles::default()), expected);
     }
 
     #[test]

@@ -10,6 +10,21 @@ pub(super) const HEADING: &str = "-- PostgreSQL database dump";
 /// The statement with which a dump makes every name need its schema.
 const EMPTY_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', '', false);";
 
+/// The functions with which `--statistics` restores the statistics of the planner.
+const STATISTICS_FUNCTIONS: [&str; 3] = [
+    "pg_restore_relation_stats",
+    "pg_restore_attribute_stats",
+    "pg_restore_extended_stats",
+];
+
+/// The kind of server on which a dump is restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    /// A real server that Rowlock has started, on which a setup usually lacks the rights of a superuser.
+    TemporaryServer,
+    Other,
+}
+
 /// What the statements so far say about the dump that is being translated.
 #[derive(Default)]
 pub(super) struct Dump {
@@ -33,6 +48,7 @@ impl Dump {
         statement: &str,
         words: &[Word],
         roles: &Roles,
+        target: Target,
     ) -> Option<String> {
         let is = |prefix: &[&str]| starts_with(words, prefix);
         // An empty `search_path` would break unqualified names in appended SQL.
@@ -46,6 +62,23 @@ impl Dump {
         }
         if is(&["set", "session", "authorization"]) || is(&["reset", "session", "authorization"]) {
             return Some(switch_role(words.get(3), roles));
+        }
+        // Only PostgreSQL 18 and later have these functions, and a simulator keeps other statistics.
+        if is(&["select", "*", "from", "pg_catalog", "."])
+            && STATISTICS_FUNCTIONS
+                .iter()
+                .any(|name| starts_with(&words[5..], &[name]))
+        {
+            let clause = "without the planner's statistics in the dump".to_owned();
+            if !self.omissions.contains(&clause) {
+                self.omissions.push(clause);
+            }
+            return Some(String::new());
+        }
+        if target == Target::TemporaryServer
+            && let Some(sql) = switch_all_triggers(statement, words)
+        {
+            return Some(sql);
         }
         let is_public = |word: &Word| word.text == "public";
         let drops = is(&["drop"]) || (is(&["alter"]) && after(words, &["drop"]).is_some());
@@ -115,6 +148,20 @@ fn switch_role(role: Option<&Word>, roles: &Roles) -> String {
         Some(name) => format!("SET ROLE \"{}\";", name.replace('"', "\"\"")),
         None => "RESET ROLE;".to_owned(),
     }
+}
+
+/// Returns the replacement of the `DISABLE TRIGGER ALL` or `ENABLE TRIGGER ALL` of `--disable-triggers`. Only a
+/// superuser may switch the triggers of foreign keys, but a temporary server permits a setting with that effect.
+fn switch_all_triggers(statement: &str, words: &[Word]) -> Option<String> {
+    let action = words.get(words.len().checked_sub(4)?..)?;
+    let setting = if starts_with(action, &["disable", "trigger", "all", ";"]) {
+        "SET session_replication_role = replica"
+    } else if starts_with(action, &["enable", "trigger", "all", ";"]) {
+        "RESET session_replication_role"
+    } else {
+        return None;
+    };
+    Some(format!("{}USER; {setting};", &statement[..action[2].at]))
 }
 
 /// Returns a statement of `--clean` as `--if-exists` would have written it, or `None` if it already has that

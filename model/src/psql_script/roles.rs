@@ -5,6 +5,7 @@
 //! exist cannot be assumed by any session, and a real server would reject its name. The statements
 //! that only give ownership or privileges to such a role are removed.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::{Word, after, starts_with, translate_concurrent, words};
@@ -45,8 +46,8 @@ pub(super) struct Roles {
 
 impl Roles {
     /// Finds the roles for `script`, which is one of the scripts of `setup`.
-    pub(super) fn new(script: &str, setup: &[String], server: ServerRoles) -> Roles {
-        let is_forced = |script: &String| has_words(script, &["force", "row", "level"]);
+    pub(super) fn new(script: &str, setup: &[Cow<'_, str>], server: ServerRoles) -> Roles {
+        let is_forced = |script: &Cow<'_, str>| has_words(script, &["force", "row", "level"]);
         let mut roles = Roles {
             created: created_roles(setup),
             added: BTreeSet::new(),
@@ -204,7 +205,7 @@ fn owner(words: &[Word]) -> Vec<&str> {
 /// Returns the roles that the scripts create, including inside `DO` blocks. Returns `None` if the
 /// name of one is computed at run time, as with `format('CREATE ROLE %I', ...)`, so that any role
 /// may exist.
-fn created_roles(setup: &[String]) -> Option<Vec<String>> {
+fn created_roles(setup: &[Cow<'_, str>]) -> Option<Vec<String>> {
     let mut roles = Vec::new();
     for script in setup {
         let parts: Vec<&str> = script.split_whitespace().collect();

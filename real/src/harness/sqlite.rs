@@ -114,7 +114,7 @@ impl SqliteHarness {
             .map_err(with_context("cannot open the database file"))?;
         for script in setup {
             self.record_sql(script);
-            let sql = rowlock_model::sqlite_script::translate(script);
+            let sql = rowlock_model::sqlite_script::translate(script).sql;
             super::run_setup_script(&mut session, &sql).await?;
         }
         session

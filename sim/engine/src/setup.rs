@@ -19,8 +19,8 @@ pub fn run(db: &mut BoxedEngine, script: &str, setup: &[String]) -> Result<(), D
         is_shared: false,
     };
     let translation = match db.dialect() {
-        Dialect::Postgres => psql_script::translate_on(script, setup, roles),
-        Dialect::Sqlite => Translation::verbatim(&sqlite_script::translate_for_simulator(script)),
+        Dialect::Postgres => psql_script::translate_for_simulator(script, setup, roles),
+        Dialect::Sqlite => sqlite_script::translate_for_simulator(script),
         Dialect::MySql | Dialect::MariaDb => Translation::verbatim(script),
     };
     let untouched = is_postgres.then(|| db.clone());
@@ -58,7 +58,8 @@ fn in_setup_session<T>(
 /// Sends the messages of a script until one fails.
 fn submit_all(db: &mut BoxedEngine, session: SessionId, script: &Translation) -> Option<DbError> {
     if db.dialect() != Dialect::Postgres {
-        return submit(db, session, &script.sql);
+        let error = submit(db, session, &script.sql)?;
+        return Some(relocate(error, |at| script.source_offset(at)));
     }
     script.messages().into_iter().find_map(|range| {
         let error = submit(db, session, &script.sql[range.clone()])?;

@@ -355,7 +355,7 @@ impl Dbms for Sqlite {
         if let Some(micros) = self.setup_micros.get() {
             template.set_time(micros).map_err(unusable)?;
         }
-        let sql = rowlock_model::sqlite_script::translate(text);
+        let sql = rowlock_model::sqlite_script::translate(text).sql;
         template.run_script(&sql).map_err(|error| {
             let hint = if template.is_empty() {
                 "; a setup starts from an empty file, so it must create the tables"

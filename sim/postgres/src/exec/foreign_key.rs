@@ -279,6 +279,13 @@ impl Exec<'_> {
         let Some(table) = schema.tables.get(&queued.table) else {
             return Ok(());
         };
+        if table.skips_foreign_keys {
+            if schema.is_loading {
+                return Ok(());
+            }
+            let feature = format!("the disabled foreign key triggers of {}", table.name);
+            return Err(DbError::unsupported(feature, None).into());
+        }
         if !matches!(queued.event, RowEvent::Insert(_)) {
             // A foreign key may reference the partition or one of its ancestors.
             let mut referenced = vec![Arc::clone(table)];

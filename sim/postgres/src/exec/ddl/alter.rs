@@ -129,7 +129,14 @@ impl Exec<'_> {
             AlterTable::Detach { partition } => return self.detach(partition.id),
             AlterTable::DropTrigger { name } => table.triggers.retain(|t| t.name != *name),
             AlterTable::RenameTrigger { from, to } => rename_trigger(&mut table, from, to),
-            AlterTable::SetTrigger { name, enabled } => {
+            AlterTable::SetTrigger {
+                name,
+                includes_keys,
+                enabled,
+            } => {
+                if *includes_keys {
+                    table.skips_foreign_keys = !enabled;
+                }
                 for trigger in &mut table.triggers {
                     if name.as_ref().is_none_or(|name| *name == trigger.name) {
                         trigger.enabled = *enabled;

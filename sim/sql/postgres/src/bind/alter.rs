@@ -443,19 +443,25 @@ impl Binder<'_> {
         if all && matches!(name.as_str(), "all" | "user") {
             let keys =
                 !new.table.foreign_keys.is_empty() || self.catalog.is_referenced(new.table.id);
+            let includes_keys = name == "all" && keys;
             reject_if(
-                name == "all" && keys,
+                includes_keys && (!self.catalog.is_loading() || new.table.partitioned.is_some()),
                 "enabling or disabling foreign key triggers",
                 at,
             )?;
             let name = None;
-            return Ok(AlterTable::SetTrigger { name, enabled });
+            return Ok(AlterTable::SetTrigger {
+                name,
+                includes_keys,
+                enabled,
+            });
         }
         if !new.table.triggers.iter().any(|t| *t.name == *name) {
             return Err(super::trigger::undefined_trigger(&name, &new.table));
         }
         Ok(AlterTable::SetTrigger {
             name: Some(name.into()),
+            includes_keys: false,
             enabled,
         })
     }

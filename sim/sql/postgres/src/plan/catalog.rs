@@ -480,6 +480,9 @@ pub struct Table {
     pub exclusions: Vec<Exclusion>,
     /// Foreign keys held by this table.
     pub foreign_keys: Vec<ForeignKey>,
+    /// Whether `DISABLE TRIGGER ALL` has turned off the checks and actions of foreign keys for changes to this
+    /// table. That is modeled only in a setup.
+    pub skips_foreign_keys: bool,
     /// `fillfactor`, if given.
     pub fillfactor: Option<u32>,
     /// All storage parameters, as `name=value`.
@@ -583,6 +586,7 @@ impl Table {
             comments: BTreeMap::new(),
             stats: None,
             triggers: Vec::new(),
+            skips_foreign_keys: false,
             parents: Vec::new(),
             partition: None,
             partitioned: None,

@@ -316,6 +316,8 @@ pub enum AlterTable {
     SetTrigger {
         /// The trigger name, or `None` for all user triggers.
         name: Option<Arc<str>>,
+        /// Whether the triggers that implement foreign keys are included.
+        includes_keys: bool,
         /// True for `ENABLE`, false for `DISABLE`.
         enabled: bool,
     },
