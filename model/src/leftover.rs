@@ -182,6 +182,18 @@ impl Leftover {
         Leftover::new(LeftoverKind::Timers, &clause)
     }
 
+    /// Creates the leftover of a search in which a session has held a lock when its program exited, and the program
+    /// may or may not have closed that session itself.
+    pub fn possible_leak() -> Leftover {
+        let reason = "`no leak` is undecided, because a program dropped a connection with a \
+                      session-level lock just as it exited";
+        Leftover::new(LeftoverKind::Uncontrolled, reason).hint(
+            "a connection that goes out of scope looks like a leak in a pool that ends with the \
+             program; release the lock on every path, or close the connection and wait for that, \
+             as with `connection.close().await`",
+        )
+    }
+
     /// Creates the leftover of a search whose programs have had real random numbers and the real time of day.
     pub fn real_environment() -> Leftover {
         let clause = "other random numbers and times of day not explored";

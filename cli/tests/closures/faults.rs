@@ -44,9 +44,36 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
         .assert_violated(RUNS_ONCE);
 }
 
+const LOCK: &str = "SELECT pg_advisory_lock(7)";
+
+#[test]
+fn a_lock_on_a_connection_that_goes_out_of_scope_is_neither_a_leak_nor_a_pass() {
+    async fn lock(db: rowlock::Database) -> Result<(), tokio_postgres::Error> {
+        let (client, connection) = tokio_postgres::connect(db.url(), tokio_postgres::NoTls).await?;
+        tokio::spawn(connection);
+        client.batch_execute(LOCK).await
+    }
+    for locker in [
+        script(jobs(), "worker", &[LOCK]),
+        jobs().client("worker", lock),
+    ] {
+        let outcome = locker.count(2).check().unwrap().to_string();
+        assert!(
+            outcome.contains("incomplete: `no leak` is undecided"),
+            "{outcome}"
+        );
+    }
+}
+
 #[test]
 fn exiting_releases_locks_but_counts_as_a_leak() {
-    let lockers = script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
+    async fn lock(db: rowlock::Database) -> sqlx::Result<()> {
+        let mut connection = <sqlx::PgConnection as sqlx::Connection>::connect(db.url()).await?;
+        sqlx::raw_sql(LOCK).execute(&mut connection).await?;
+        std::mem::forget(connection);
+        Ok(())
+    }
+    let lockers = jobs().client("worker", lock).count(2);
     lockers.assert_violated("no leak");
     // Any stated property replaces the check for leaks. The workers write no table, so it reads none.
     lockers

@@ -46,6 +46,11 @@ db.close()
 
 INSERT = 'db.execute("INSERT INTO version VALUES (1)")\n'
 
+REMOVE_HANDLER = "import signal; signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
+
+# This ends the connection as sqlx does when it goes out of scope.
+DROP = "os.close(db.fileno()); os._exit(0)"
+
 NAMED_LOCK = """
 import os, pymysql
 port = int(os.environ["MYSQL_PORT"])
@@ -108,9 +113,29 @@ def test_a_leak_does_not_depend_on_how_the_interpreter_is_started(tmp_path, back
 
 @pytest.mark.parametrize("rest", [INSERT, ""], ids=["before-a-statement", "before-the-close"])
 def test_a_program_that_removes_its_handler_for_interrupts_has_not_ended(tmp_path, rest):
-    removal = "import signal; signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
-    program = LOCK + INSERT + removal + rest + "db.close()"
-    assert check(tmp_path, "sim:postgres", program)["verdict"] == "holds"
+    program = LOCK + INSERT + REMOVE_HANDLER + rest + "db.close()"
+    assert check(tmp_path, "sim:postgres", program, launcher=LAUNCHERS[1])["verdict"] == "holds"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
+def test_a_program_without_a_handler_for_interrupts_can_leak(tmp_path, backend):
+    program = LOCK + REMOVE_HANDLER + INSERT
+    assert check(tmp_path, backend, program, launcher=LAUNCHERS[1])["found"] == "violated: no leak"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the supervisor")
+def test_a_socket_that_is_open_at_the_exit_leaks_its_lock(tmp_path, backend):
+    assert check(tmp_path, backend, LOCK + INSERT + "os._exit(0)")["found"] == "violated: no leak"
+
+
+def test_a_lock_on_a_socket_that_is_closed_without_a_goodbye_is_undecided(tmp_path, backend):
+    found = check(tmp_path, backend, LOCK + INSERT + DROP)["found"]
+    assert found.startswith("incomplete: `no leak` is undecided")
+
+
+def test_a_socket_without_a_lock_needs_no_goodbye(tmp_path, backend):
+    unlock = 'db.execute("SELECT pg_advisory_unlock(7)")\n'
+    assert check(tmp_path, backend, LOCK + INSERT + unlock + DROP)["verdict"] == "holds"
 
 
 @pytest.mark.parametrize(("delay", "found"), [("0.05", "holds"), ("10", "violated: no leak")])

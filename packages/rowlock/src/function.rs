@@ -151,6 +151,25 @@ where
             stack_logger::find_waker_tables().await;
             start().await
         };
-        runtime.block_on(main).into_result()
+        let output = runtime.block_on(main);
+        if runtime.metrics().num_alive_tasks() > 0 {
+            shut_down_sockets();
+        }
+        output.into_result()
+    }
+}
+
+/// Ends the connections of this process, as dropping the runtime at the end of a real program would.
+///
+/// An unfinished task may be about to close its connection, as that of tokio-postgres is once the `Client`
+/// has been dropped. If the socket stayed open until the exit, its locks would be reported as a certain leak.
+#[expect(unsafe_code, reason = "the tasks own the sockets")]
+fn shut_down_sockets() {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten();
+    let names = entries.flatten().map(|entry| entry.file_name());
+    let descriptors = names.filter_map(|name| name.to_str()?.parse::<i32>().ok());
+    for descriptor in descriptors.filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
+        // SAFETY: The call takes integers, leaves the descriptor open, and fails for anything but a socket.
+        unsafe { libc::shutdown(descriptor, libc::SHUT_WR) };
     }
 }

@@ -187,8 +187,10 @@ impl Listener for Simulator<'_> {
             return;
         };
         config.take_accepted(selected.case, &mut found);
-        // A resumed search can still withdraw a violation of `no race`, with other random seeds.
+        // A resumed search can still withdraw a violation of `no race`, with other random seeds. A control
+        // can withdraw any violation that follows an early timer.
         if let Verdict::Violated(violation) = &found.verdict
+            && rowlock_program::driver::patience::early_timers() == 0
             && violation.property != rowlock_model::Guarantee::NoRace
             && selected.case.expect == Expectation::Holds
             && !self.has_reported.replace(true)

@@ -18,6 +18,7 @@ use super::check::Checker;
 use super::clock_use::may_compare_with_clock;
 use super::real::{interruption, temporary_target};
 use super::recheck::CaseState;
+use super::slow_services::search_with_control;
 use super::suite::SelectedCase;
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, Failure, Rejected, ReplayHints, Setup, Source,
@@ -182,7 +183,7 @@ impl Checker<'_> {
                 mut outcome,
                 conditions,
                 ..
-            } = backend.search(&options)?;
+            } = search_with_control(selected.case, || backend.search(&options))?;
             if let CaseOutcome::Done(exploration, notes) = &mut outcome
                 && matches!(exploration.verdict, Verdict::Incomplete(_))
             {

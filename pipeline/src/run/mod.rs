@@ -17,6 +17,7 @@ pub(crate) mod real;
 mod recheck;
 mod replays;
 pub(crate) mod servers;
+mod slow_services;
 pub(crate) mod suite;
 pub(crate) mod tasks;
 mod test_place;

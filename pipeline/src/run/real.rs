@@ -9,6 +9,7 @@ use rowlock_reports::check::CaseReport;
 use super::check::Checker;
 pub(crate) use super::servers::{Servers, target_for};
 use super::servers::{TimeLimit, get_or_open};
+use super::slow_services::search_with_control;
 use super::suite::SelectedCase;
 use crate::backend::{Backend, SearchOptions, Server, ServerCase};
 use crate::live::Target as LiveTarget;
@@ -67,7 +68,7 @@ impl Checker<'_> {
         let options = SearchOptions::of_check(self.config, selected.case);
         self.with_server(selected, &target, searched, |checker, backend| {
             let start = Instant::now();
-            let attempt = backend.search(&options)?;
+            let attempt = search_with_control(selected.case, || backend.search(&options))?;
             let elapsed = start.elapsed();
             checker.add_outcome(selected, attempt.outcome, None, elapsed, report);
             checker.save_order(selected, attempt.conditions, report);

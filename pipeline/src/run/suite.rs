@@ -16,6 +16,7 @@ use rowlock_engine::limits;
 use rowlock_scenarios::scenario::{Body, Launch};
 
 use super::check::Checker;
+use super::slow_services::search_with_control;
 use super::{
     Attempt, Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario,
     SearchMode, origin,
@@ -364,9 +365,11 @@ fn search(
         config,
         progress: bar,
     };
-    let searched = Simulator::new(context, &[])
-        .reporting_to(on_violation)
-        .search(&SearchOptions::of_check(config, selected.case));
+    let searched = search_with_control(selected.case, || {
+        Simulator::new(context, &[])
+            .reporting_to(on_violation)
+            .search(&SearchOptions::of_check(config, selected.case))
+    });
     let attempt = searched.unwrap_or_else(|failure| {
         let problem = Diagnostic::file(&*selected.named.file, failure.to_string());
         CaseOutcome::Internal(problem).into()

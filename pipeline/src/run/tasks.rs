@@ -1,6 +1,7 @@
 //! Divides a check into tasks, which are searches that can run on any machine and in any order,
 //! and joins their results into one result per case.
 
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_explorer::{PlanLog, PlanShare};
 
+use super::slow_services::search_with_control;
 use super::suite::{SelectedCase, jobs, mode};
 use super::{
     Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Outlines, Rejected, attempt,
@@ -118,24 +120,27 @@ fn run_one(
     };
     let start = Instant::now();
     let _ctrl_c = supervise::watch_ctrl_c();
-    let Attempt {
+    let search = || {
+        Ok::<_, Infallible>(attempt(
+            selected.scenario,
+            selected.case,
+            selected.is_imported,
+            &options,
+            None,
+            &(),
+            &mut |progress| {
+                bar.update(&selected.named, progress, start.elapsed());
+                ControlFlow::Continue(())
+            },
+        ))
+    };
+    let Ok(Attempt {
         outcome,
         rejected,
         outlines,
         conditions,
         steps,
-    } = attempt(
-        selected.scenario,
-        selected.case,
-        selected.is_imported,
-        &options,
-        None,
-        &(),
-        &mut |progress| {
-            bar.update(&selected.named, progress, start.elapsed());
-            ControlFlow::Continue(())
-        },
-    );
+    }) = search_with_control(selected.case, search);
     Finished {
         outcome,
         rejected,

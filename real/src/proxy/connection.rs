@@ -157,8 +157,8 @@ pub(crate) struct Connection {
     /// Whether the program has exited without closing the connection, unless that exit is
     /// [like a crash](rowlock_program::Exit::is_like_crash).
     pub(super) is_left_open: bool,
-    /// Whether the program's interpreter has closed the connection after the program's code had ended.
-    /// Its last message then does not count as a close by the program.
+    /// Who has closed the program's socket, once the program has exited.
+    pub(super) closer: rowlock_program::Closer,
     pub(super) is_closed_by_interpreter: bool,
     pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.

@@ -28,7 +28,7 @@ use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::work;
 use rowlock_program::driver::{BUSY_TIMEOUT, Driven, Pace, horizon};
 use rowlock_program::{
-    ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
+    Closer, ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
     ServerState, SqliteFile,
 };
 use rowlock_scenarios::report::Report;
@@ -95,9 +95,8 @@ pub(crate) struct Reaction {
     pub(crate) data: BTreeMap<ConnectionId, Vec<u8>>,
     pub(crate) closed: BTreeSet<ConnectionId>,
     pub(crate) exit: Option<Exit>,
-    /// The connections that the program's interpreter has closed after the program's code had ended.
-    /// See [`Instance::open_at_exit`].
-    pub(super) open_at_exit: Vec<ConnectionId>,
+    /// Who has closed the connections of the program, if it has exited. See [`Instance::closers`].
+    pub(super) closers: BTreeMap<ConnectionId, Closer>,
     /// Everything that the program has printed to standard output since its start. It is empty
     /// unless the program has exited.
     pub(super) stdout: Arc<str>,
@@ -137,7 +136,7 @@ impl Reaction {
             data,
             closed,
             exit,
-            open_at_exit: _,
+            closers: _,
             stdout: _,
             has_woken: _,
             events,
@@ -466,6 +465,7 @@ impl From<ProgramError> for Halt {
     fn from(error: ProgramError) -> Halt {
         match error {
             ProgramError::Interrupted => Halt::Limit(error.to_string()),
+            error if error.is_early_timer() => Halt::Limit(error.to_string()),
             error => Halt::invalid(error),
         }
     }

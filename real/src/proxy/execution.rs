@@ -550,7 +550,13 @@ impl<'a> Execution<'a> {
         {
             let detail = format!("{actor} has finished but still holds {resource}");
             let process = self.connections[at].process;
-            self.observations.push(Observation::Leak(process, detail));
+            let ending = rowlock_program::Ending::new(self.connections[at].closer, false);
+            if ending == rowlock_program::Ending::Unclear && self.policy.awaits_late_close {
+                self.histories
+                    .leave_out(rowlock_model::leftover::Leftover::possible_leak());
+            } else {
+                self.observations.push(Observation::Leak(process, detail));
+            }
         }
         self.close_backend(at)?;
         self.settle()

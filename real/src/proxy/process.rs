@@ -558,7 +558,11 @@ impl Execution<'_> {
             // The bytes that came with the exit may still turn out to close the connection.
             connection.is_left_open |=
                 reaction.exit.is_some() && !has_crashed && !connection.is_orphan;
-            connection.is_closed_by_interpreter |= reaction.open_at_exit.contains(&connection.peer);
+            if let Some(closer) = reaction.closers.get(&connection.peer) {
+                connection.closer = *closer;
+                connection.is_closed_by_interpreter =
+                    rowlock_program::Ending::new(*closer, true) != rowlock_program::Ending::Closed;
+            }
             connection.is_orphan |=
                 reaction.exit.is_some() || reaction.closed.contains(&connection.peer);
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Request;
-use rowlock_supervisor::{Config, Environment, FileChange, Supervisor};
+use rowlock_supervisor::{Closer, Config, Environment, FileChange, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
@@ -212,7 +212,7 @@ impl Instance {
             watches_events: *watches_events,
             may_freeze: matches!(origin, Origin::Candidate(_)),
             records_go_stacks: environment.is_some() || stack_logger.is_some(),
-            watches_interpreters: matches!(kind, Kind::Command { .. }) && http.is_none(),
+            watches_interpreters: http.is_none(),
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
@@ -388,6 +388,16 @@ impl Instance {
     /// has not answered yet, if there is one.
     pub(crate) fn unanswered_for(&self) -> Option<Duration> {
         self.supervisor()?.unanswered_for()
+    }
+
+    /// Returns whether the idle program has a connection to a service, and could notice input on it.
+    pub(crate) fn may_await_service(&self) -> bool {
+        self.supervisor().is_some_and(Supervisor::may_await_service) && self.has_peers()
+    }
+
+    /// Returns the real time of the program's latest input or traffic.
+    pub(crate) fn quiet_since(&self) -> Instant {
+        self.last_traffic
     }
 
     /// Returns whether a timer of a few milliseconds has fired automatically since the program first
@@ -669,10 +679,6 @@ impl Instance {
         if self.http.is_none() {
             self.begin_work();
         }
-        // A program that gets a reply has not ended, whatever it has done with its signal handlers.
-        if let Some(supervisor) = self.supervisor() {
-            supervisor.forget_shutdown();
-        }
         self.sockets.send(connection, bytes);
         self.note_input();
     }
@@ -753,17 +759,20 @@ impl Instance {
         }
     }
 
-    /// Returns the connections that were still open when the code of an exited Python command had ended.
-    /// The interpreter closes them while it destroys its objects, so a message such as PostgreSQL's
-    /// `Terminate` on one of them does not show that the program has closed it.
-    ///
-    /// Rowlock's script for Python reports them if the interpreter has loaded it. The supervisor sees them
-    /// too, unless the program has removed the handler for `SIGINT`. The result is empty for any other program.
-    pub fn open_at_exit(&self) -> Vec<ConnectionId> {
-        let seen = self.supervisor().into_iter();
-        let seen = seen.flat_map(|supervisor| supervisor.usage().ports_at_shutdown);
-        let ports = self.process.events.ports_open_at_exit().chain(seen);
-        Vec::from_iter(ports.filter_map(|port| self.sockets.connection_from(port)))
+    /// Returns who has closed the connections of an exited program to its database. A connection that is
+    /// missing was left to the [kernel](Closer::Kernel), as are all those of an HTTP server.
+    pub fn closers(&self) -> BTreeMap<ConnectionId, Closer> {
+        if self.http.is_some() {
+            return BTreeMap::new();
+        }
+        let seen = self.supervisor().and_then(Supervisor::closers);
+        let closer = |port| match &seen {
+            Some(seen) => seen.get(&port).copied(),
+            // Without a supervisor, nothing shows that a socket was still open at the exit.
+            None => Some(Closer::Process),
+        };
+        let connections = self.sockets.by_port();
+        BTreeMap::from_iter(connections.filter_map(|(port, id)| Some((id, closer(port)?))))
     }
 
     /// Returns whether an HTTP server is listening, and which of its requests are unsent or in

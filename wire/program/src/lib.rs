@@ -27,6 +27,7 @@ mod database_use;
 mod debugged;
 pub mod driver;
 mod early_stop;
+mod ending;
 mod endpoint;
 mod events;
 mod files;
@@ -76,6 +77,7 @@ use crate::service::Service;
 pub use database_use::{DatabaseUse, SqliteFile};
 pub use debugged::Debugged;
 pub use early_stop::{LATER_WAKEUPS, LaterStatement, SearchedStatements, StopFinding, has_rows};
+pub use ending::Ending;
 pub use endpoint::{Endpoint, WireProtocol};
 pub use files::{Files, SharedDirectory, is_confined};
 pub use http::ServerState;
@@ -90,7 +92,7 @@ pub use listener::{PrivateListener, bind_private_socket};
 pub use network::{Denial, warn_once};
 pub use rowlock_supervisor::has_bound_fixed_address;
 pub use rowlock_supervisor::{
-    Address, Cost, Environment, EventWrite, FileChange, REFUSALS_PER_TIMER, Supervisor,
+    Address, Closer, Cost, Environment, EventWrite, FileChange, REFUSALS_PER_TIMER, Supervisor,
     restore_descriptor_limit, sqlite,
 };
 pub use scanning::{DatabaseService, Scanning};
@@ -646,6 +648,19 @@ pub enum ProgramError {
         events::TOTAL_BYTES_MAX >> 20
     )]
     TooManyEvents,
+    /// A [control](driver::patience) has shown that a timer of the program comes before input from a service
+    /// only because Rowlock skips the time until that timer.
+    #[error(
+        "a service is too slow in real time, so that Rowlock has fired a timer of the program before \
+         the service's response; use a stub that responds at once"
+    )]
+    SlowService,
+    /// A [control](driver::patience) has run out of time.
+    #[error(
+        "Rowlock cannot tell whether the program fails only because a service is slow in real time, \
+         since it sleeps too often while it is connected to one; turn off that service for the check"
+    )]
+    UnsettledTimeouts,
     /// The program was killed by [`kill_all`].
     #[error("interrupted")]
     Interrupted,
@@ -655,6 +670,14 @@ pub enum ProgramError {
 }
 
 impl ProgramError {
+    /// Returns whether a run has ended because one of its timers may be due to a slow service.
+    pub fn is_early_timer(&self) -> bool {
+        matches!(
+            self,
+            ProgramError::SlowService | ProgramError::UnsettledTimeouts
+        )
+    }
+
     /// Returns whether the command would fail to start on every attempt.
     pub fn is_invalid_command(&self) -> bool {
         match self {

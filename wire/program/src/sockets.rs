@@ -303,9 +303,9 @@ impl Sockets {
         }
     }
 
-    /// Returns the latest connection that the program has opened to the database from its local `port`.
-    pub(crate) fn connection_from(&self, port: u16) -> Option<ConnectionId> {
-        self.by_port.get(&port).copied()
+    /// Returns each local port of the program with the latest connection that it has opened to the database from there.
+    pub(crate) fn by_port(&self) -> impl Iterator<Item = (u16, ConnectionId)> {
+        self.by_port.iter().map(|(port, id)| (*port, *id))
     }
 
     pub(crate) fn backlog(&self) -> Backlog {

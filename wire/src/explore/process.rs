@@ -23,6 +23,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
 use rowlock_model::{ErrorClass, Host, Session, Value};
 use rowlock_oracle::Answer;
+use rowlock_program::Ending;
 
 use self::calls::Calls;
 use super::clock::start_of_second;
@@ -124,10 +125,11 @@ pub(super) async fn act(
             // The other sessions stay open, so that the explorer can check them for leaked locks
             // before it closes them.
             for (at, session) in idle {
-                if has_crashed || step.behavior.ended_before_exit.contains(&at) {
-                    let _ = session.close().await;
-                } else {
-                    session.leave_open();
+                let ending = step.behavior.endings.get(&at).copied();
+                match has_crashed.then_some(Ending::Closed).or(ending) {
+                    Some(Ending::Closed) => drop(session.close().await),
+                    Some(Ending::Unclear) => session.leave_in_doubt(),
+                    Some(Ending::LeftOpen) | None => session.leave_open(),
                 }
             }
             return Ended(exit.failure().filter(|_| !may_fail));

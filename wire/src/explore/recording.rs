@@ -598,6 +598,7 @@ impl Recording {
                 | Stop::Failed(_)
                 | Stop::FileLock
                 | Stop::Service(_)
+                | Stop::EarlyTimer(_)
                 | Stop::StatefulService(..)
                 | Stop::Differs(..) => Duration::ZERO,
             };

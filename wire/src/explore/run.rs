@@ -23,8 +23,8 @@ use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::driver::{Driven, Input, Reaction};
 use rowlock_program::{
-    Activity, Admission, Call, ConnectionId, Environment, Exit, Files, GoWrite, Instance, Program,
-    Templates,
+    Activity, Admission, Call, ConnectionId, Ending, Environment, Exit, Files, GoWrite, Instance,
+    Program, Templates,
 };
 
 use self::deferred::Deferred;
@@ -63,11 +63,10 @@ pub(super) struct Behavior {
     pub(super) canceled: Vec<usize>,
     /// The sessions that were closed, unless the program exits in this step.
     pub(super) closed: Vec<usize>,
-    /// The sessions that the program has ended itself just before it exits in this step, such as with
-    /// PostgreSQL's `Terminate` or MySQL's `COM_QUIT`. They matter only to the check for leaks. Runs
-    /// are not compared by them, because a driver's background thread may send that message in one
-    /// run, and be too late for it in another.
-    pub(super) ended_before_exit: Vec<usize>,
+    /// How the sessions end when the program exits in this step. A session that is missing is left open. The
+    /// endings matter only to the check for leaks. Runs are not compared by them, because a driver's background
+    /// thread may close a connection in one run, and be too late for that in another.
+    pub(super) endings: BTreeMap<usize, Ending>,
     /// How the program ended, once all its requests have been answered.
     pub(super) exit: Option<Exit>,
     /// The HTTP responses that were completed, in sorted order.
@@ -155,7 +154,7 @@ impl Behavior {
             calls: Vec::new(),
             canceled: Vec::new(),
             closed: Vec::new(),
-            ended_before_exit: Vec::new(),
+            endings: BTreeMap::new(),
             exit: None,
             responses: Vec::new(),
             arrivals: Vec::new(),
@@ -253,8 +252,8 @@ pub(super) struct Run {
     /// their numbers. An entry becomes `None` when the call gets its response.
     calls: Vec<Option<(ConnectionId, RecordedCall)>>,
     closed: Vec<usize>,
-    /// Those of `closed` that were ended with a message to the server, each with its connection.
-    ended: Vec<(usize, ConnectionId)>,
+    /// The sessions of `closed`, each with its connection, and with whether the driver has sent a goodbye.
+    ended: Vec<(usize, ConnectionId, bool)>,
     responses: Vec<Response>,
     /// Whether the program is an HTTP server that was stopped after its last response.
     is_stopped: bool,
@@ -534,6 +533,7 @@ impl Run {
                 continue;
             }
             let mut ends = link.is_ending;
+            let mut has_goodbye = false;
             let mut canceled = None;
             match link.connection.poll() {
                 Some(Demand::Request(request)) => {
@@ -554,7 +554,7 @@ impl Run {
                 Some(Demand::Cancel { .. }) => return Err(Stop::Cancels),
                 Some(Demand::Unsupported(sql, error)) => return Err(Stop::Unsupported(sql, error)),
                 Some(Demand::Close) => {
-                    self.ended.extend(link.session.map(|session| (session, id)));
+                    has_goodbye = true;
                     ends = true;
                 }
                 None => {}
@@ -565,6 +565,8 @@ impl Run {
             }
             if ends && !link.awaits_reply {
                 self.closed.extend(link.session);
+                self.ended
+                    .extend(link.session.map(|session| (session, id, has_goodbye)));
                 self.program.give(Input::Close(id));
                 self.links.remove(&id);
                 let target = canceled.and_then(|id| self.links.get_mut(&id));
@@ -622,7 +624,7 @@ impl Run {
         let mut closed = std::mem::take(&mut self.closed);
         closed.retain(|_| exit.is_none() || self.is_stopped);
         closed.sort_unstable();
-        let ended_before_exit = self.take_ended_before_exit();
+        let endings = self.take_endings();
         self.responses.sort();
         let server = self.program.server_state().unwrap_or_default();
         let output = self.take_output();
@@ -647,7 +649,7 @@ impl Run {
             calls: self.take_calls(),
             canceled: self.take_canceled(),
             closed,
-            ended_before_exit,
+            endings,
             exit,
             responses: std::mem::take(&mut self.responses),
             arrivals: self.arrivals(),
@@ -666,15 +668,18 @@ impl Run {
         }
     }
 
-    /// Returns the sessions that the program itself has ended since the last call, if it has exited.
-    fn take_ended_before_exit(&mut self) -> Vec<usize> {
+    /// Returns how the sessions have ended since the last call, if the program has exited.
+    fn take_endings(&mut self) -> BTreeMap<usize, Ending> {
         let ended = std::mem::take(&mut self.ended);
         if self.exit.is_none() {
-            return Vec::new();
+            return BTreeMap::new();
         }
-        let open = self.instance().map_or(Vec::new(), Instance::open_at_exit);
-        let own = ended.into_iter().filter(|(_, id)| !open.contains(id));
-        own.map(|(session, _)| session).collect()
+        let closers = self.instance().map(Instance::closers).unwrap_or_default();
+        let ending = |(session, id, has_goodbye)| {
+            let closer = closers.get(&id).copied().unwrap_or_default();
+            (session, Ending::new(closer, has_goodbye))
+        };
+        ended.into_iter().map(ending).collect()
     }
 
     /// Returns the sessions whose request the program has canceled since the last call.

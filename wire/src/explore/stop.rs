@@ -102,6 +102,8 @@ pub(super) enum Stop {
     FileLock,
     /// A call to an HTTP service failed, as described.
     Service(String),
+    /// The program's next timer may be due only to a slow service, as described.
+    EarlyTimer(String),
     /// An HTTP service has changed its response to a `GET` because of another call, so its
     /// responses depend on the order of calls. The fields are the address of the service, the text
     /// of the `GET`, and the text of the other call.
@@ -204,6 +206,7 @@ impl Stop {
             ),
             Stop::Service(error) => because(&format!("`{name}` {error}"))
                 .hint("the service must be running during the check"),
+            Stop::EarlyTimer(reason) => because(reason),
             Stop::StatefulService(service, read, write) => because(&format!(
                 "`{name}` depends on the state of the service at {service}, which is not explored"
             ))
@@ -244,6 +247,8 @@ impl From<ProgramError> for Stop {
     fn from(error: ProgramError) -> Stop {
         if error.is_invalid_command() {
             Stop::InvalidCommand(error.to_string())
+        } else if error.is_early_timer() {
+            Stop::EarlyTimer(error.to_string())
         } else {
             Stop::Failed(error.to_string())
         }

@@ -338,9 +338,21 @@ pub struct Usage {
     pub refusals: u64,
     /// Whether a process other than the program's first has written an event. This needs [`Config::watches_events`].
     pub has_child_event: bool,
-    /// The local TCP ports that a Python interpreter had open when it began to shut down. This needs
-    /// [`Config::watches_interpreters`].
-    pub ports_at_shutdown: Vec<u16>,
+}
+
+/// Who has closed a program's socket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Closer {
+    /// The kernel, because the process has ended with the socket open.
+    #[default]
+    Kernel,
+    /// The process, with a system call. That may have been the program's code, or a runtime that cleans up
+    /// after that code has ended, as Node.js does.
+    Process,
+    /// A Python interpreter that destroys its objects after the program's code has ended.
+    Interpreter,
+    /// A Python process whose interpreter does not show whether the program's code has ended.
+    ProgramOrInterpreter,
 }
 
 /// What remains of the changes that a program has made to a file.

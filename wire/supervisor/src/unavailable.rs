@@ -217,7 +217,7 @@ impl Supervisor {
         match self.0 {}
     }
 
-    pub fn forget_shutdown(&self) {
+    pub fn closers(&self) -> Option<std::collections::BTreeMap<u16, crate::Closer>> {
         match self.0 {}
     }
 
@@ -234,6 +234,14 @@ impl Supervisor {
     }
 
     pub fn holds_file_lock(&self) -> bool {
+        match self.0 {}
+    }
+
+    pub fn may_await_service(&self) -> bool {
+        match self.0 {}
+    }
+
+    pub fn stop_count(&self) -> u64 {
         match self.0 {}
     }
 

@@ -154,7 +154,7 @@ impl Backend for Step<'_> {
                 Activity::Responded(response) => reaction.responses.push(response),
                 Activity::Exited(exit) => {
                     reaction.exit = Some(exit);
-                    reaction.open_at_exit = self.instance.open_at_exit();
+                    reaction.closers = self.instance.closers();
                     reaction.stdout = self.instance.stdout();
                 }
             }
@@ -189,6 +189,10 @@ impl Backend for Step<'_> {
         self.busy_since = Instant::now();
         self.has_awaited_service = self.instance.has_peers();
         Ok(())
+    }
+
+    fn keep_waiting(&mut self) -> Result<(), Halt> {
+        check_interrupt(self.interrupt)
     }
 
     fn has_acted(&mut self) -> Result<bool, Halt> {

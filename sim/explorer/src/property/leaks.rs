@@ -51,10 +51,11 @@ impl GlobalState {
 
     /// Checks for resources that a finished process holds permanently. Closed or lost sessions are
     /// exempt, because the server releases their resources when it detects the disconnect.
-    pub(super) fn check_leaks(&self, process: usize, last: NodeId) -> Result<(), PathAbort> {
+    pub(super) fn check_leaks(&mut self, process: usize, last: NodeId) -> Result<(), PathAbort> {
         if !self.reports_leaks() || self.would_hide_failure(process, last) {
             return Ok(());
         }
+        let node = self.tries[self.config.actors[process].trie].node(last);
         for (at, conn) in self.state.connections.iter().enumerate() {
             let server = self.server_id(at);
             let is_owned = usize::from(conn.process) == process && conn.client == ClientState::Open;
@@ -67,7 +68,9 @@ impl GlobalState {
             if self.config.actors[process].is_external && self.db.has_transaction(server) {
                 held.remove(0);
             }
-            if !held.is_empty() {
+            if !held.is_empty() && node.perhaps_closed().contains(&conn.local) {
+                self.has_possible_leak = true;
+            } else if !held.is_empty() {
                 return Err(PathAbort::violation(
                     Guarantee::NoLeak.into(),
                     format!(

@@ -15,7 +15,7 @@ impl StepChecks for BuiltInChecks {
 
     fn check_leaks(
         &self,
-        global: &GlobalState,
+        global: &mut GlobalState,
         process: usize,
         last: NodeId,
     ) -> Result<(), PathAbort> {

@@ -92,6 +92,8 @@ pub(crate) struct PollResult {
     pub(crate) pending: Vec<PendingHostRequest>,
     /// The sessions that the process closed during this poll.
     pub(crate) closed: Vec<u16>,
+    /// The sessions that an exiting program has [left in doubt](super::SimSession::leave_in_doubt).
+    pub(crate) perhaps_closed: Vec<u16>,
     /// The total number of sessions opened in this round, including those that the explorer opened
     /// before the round began.
     pub(crate) sessions: u16,
@@ -439,6 +441,7 @@ impl RunningProcess {
         PollResult {
             pending,
             closed: std::mem::take(&mut mailbox.closed),
+            perhaps_closed: mailbox.perhaps_closed.clone(),
             sessions: mailbox.queues.len() as u16,
             session_slots: mailbox.session_slots.clone(),
             emitted: std::mem::take(&mut mailbox.emitted),

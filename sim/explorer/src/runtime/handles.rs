@@ -266,6 +266,13 @@ impl SimSession {
     pub fn leave_open(mut self) {
         self.harness_owned = true;
     }
+
+    /// Like [`leave_open`](Self::leave_open), for a session that an exiting program may have closed itself. A lock
+    /// that the session still holds makes the search incomplete, instead of violating `no leak`.
+    pub fn leave_in_doubt(self) {
+        mailbox::with_current(|mailbox| mailbox.perhaps_closed.push(self.local));
+        self.leave_open();
+    }
 }
 
 #[doc(hidden)]

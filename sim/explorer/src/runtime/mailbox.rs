@@ -340,6 +340,7 @@ pub(crate) struct Mailbox {
     /// the next call of its step function gets in its place. The two differ after `SimHost::keep`.
     pub(super) session_slots: Vec<u16>,
     pub(super) closed: Vec<u16>,
+    pub(super) perhaps_closed: Vec<u16>,
     pub(super) emitted: Vec<EmittedEvent>,
     pub(super) spawned: Vec<Spawned>,
     pub(super) aborted: Vec<usize>,
@@ -368,6 +369,7 @@ impl Mailbox {
             queues: (0..sessions).map(|_| SessionQueue::default()).collect(),
             session_slots: (0..sessions as u16).collect(),
             closed: Vec::new(),
+            perhaps_closed: Vec::new(),
             emitted: Vec::new(),
             spawned: Vec::new(),
             aborted: Vec::new(),

@@ -410,9 +410,10 @@ impl GlobalState {
 
     /// Checks that a process has released all its resources, if it has finished and the guarantee
     /// `no leak` is enabled. `last` is the node at which it has finished.
-    fn check_finished(&self, process: usize, last: NodeId) -> Result<(), PathAbort> {
+    fn check_finished(&mut self, process: usize, last: NodeId) -> Result<(), PathAbort> {
         if self.config.no_leak && self.state.processes[process].phase == Phase::Done {
-            self.step_checks.check_leaks(self, process, last)?;
+            let checks = self.step_checks;
+            checks.check_leaks(self, process, last)?;
         }
         Ok(())
     }

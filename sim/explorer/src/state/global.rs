@@ -249,7 +249,7 @@ pub(crate) trait StepChecks {
     /// Called only if [`Config::no_leak`] is set. `last` is the node at which the process has finished.
     fn check_leaks(
         &self,
-        global: &GlobalState,
+        global: &mut GlobalState,
         process: usize,
         last: NodeId,
     ) -> Result<(), PathAbort>;
@@ -286,6 +286,8 @@ pub(crate) struct GlobalState {
     pub(crate) counters: Counters,
     pub(crate) learned: Learned,
     pub(crate) findings: Findings,
+    /// Whether a program has exited in some run with a lock in a session that it may or may not have closed itself.
+    pub(crate) has_possible_leak: bool,
     pub(super) step_checks: &'static dyn StepChecks,
     /// The data for comparing the outcome of a run with those of running the processes one after
     /// another. Present only if the guarantee `no race` is checked.
@@ -478,6 +480,7 @@ impl GlobalState {
                 has_counted: vec![false; monitors.len()],
                 ..Findings::default()
             },
+            has_possible_leak: false,
             step_checks,
             race: None,
             tries,

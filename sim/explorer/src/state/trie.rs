@@ -744,6 +744,11 @@ impl Node {
         &self.poll_result.answers
     }
 
+    /// Returns the sessions that an exited program may or may not have closed itself.
+    pub(crate) fn perhaps_closed(&self) -> &[u16] {
+        &self.poll_result.perhaps_closed
+    }
+
     /// Returns why the process failed in the step that led to this node, whether or not it has
     /// ended.
     pub(crate) fn failure(&self) -> Option<&str> {

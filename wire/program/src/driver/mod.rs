@@ -24,6 +24,7 @@
 //! Test a decision about timers in `wire/tests/wire/driver.rs`, or in `timers.rs` beside it, which
 //! searches scripted programs on the simulator. Neither starts a process.
 
+pub mod patience;
 mod timers;
 
 use std::fmt::Debug;
@@ -45,7 +46,7 @@ pub const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long a request to an external service may stay unanswered before Rowlock assumes that it gets no
 /// response, like a line that is sent to a log server. It is below [`DEFAULT_TIMEOUT`], so that such a
-/// request does not make the program count as hanging.
+/// request does not make the program count as hanging. The module [`patience`] deals with a slower response.
 const LONGEST_RESPONSE: Duration = Duration::from_secs(8);
 
 /// How long a program may compute without becoming idle, unless the user has set a timeout. The start
@@ -235,6 +236,16 @@ pub trait Backend {
     ///
     /// Fails if the sleep must not continue.
     fn before_timer(&mut self, slept: Duration) -> Result<(), Self::Error>;
+
+    /// Is called repeatedly while a [control](patience::Control) waits before a timer. That time must not
+    /// count as time for which the program hangs or computes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a limit of the whole check has been reached, or the user has asked to stop.
+    fn keep_waiting(&mut self) -> Result<(), Self::Error> {
+        Ok(())
+    }
 
     /// Returns whether the program's reaction to its latest timer ends its sleep, as a statement does.
     ///

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use rowlock_model::program::TIME_GRID;
 
-use super::{Backend, Input, settle};
+use super::{Backend, Input, patience, settle};
+use crate::Instance;
 
 /// The lengths of the jumps. A jump ends at a multiple of its length, counted from the start of the
 /// sleep. A timer with a round duration, such as two minutes, therefore expires on time, and runs
@@ -171,6 +172,7 @@ pub fn sleep<B: Backend>(
         silent_timers: Vec::new(),
         has_late_timer: false,
     };
+    let real_start = backend.program().instance().map(Instance::quiet_since);
     let mut fast_ticks = 0;
     loop {
         let clock = backend.program().clock();
@@ -199,6 +201,9 @@ pub fn sleep<B: Backend>(
         }
         sleep.length = expiry;
         sleep.has_late_timer |= expiry > due + JUMPS[0];
+        if let Some(real_start) = real_start {
+            patience::before_timer(backend, due.saturating_sub(slept), expiry, real_start)?;
+        }
         backend.before_timer(expiry)?;
         if expiry > due {
             backend.program().set_elapsed(start + expiry);

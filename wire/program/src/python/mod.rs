@@ -1,14 +1,10 @@
-//! The script `sitecustomize.py`, which a confined Python program loads at its start. It has two tasks.
+//! The script `sitecustomize.py`, which a confined Python program loads at its start.
 //!
-//! First, it keeps the program from compiling its modules in every run. Bytecode that is written to a
+//! It keeps the program from compiling its modules in every run. Bytecode that is written to a
 //! private view of the files is discarded after the run. The variable `PYTHONPYCACHEPREFIX` therefore
 //! sends it to a real temporary [directory](bytecode_directory). With that variable, however, Python
 //! ignores the bytecode that pip has installed in `__pycache__`, and no setting makes it look in both
 //! places. The script adds that second lookup, which only reads.
-//!
-//! Second, it reports the connections that are [still open](crate::Instance::open_at_exit) when the
-//! program's code has ended. The interpreter destroys its objects after that, and a driver then closes
-//! a connection with the same message as if the program had called `close()`.
 
 use std::env;
 use std::ffi::OsString;

@@ -1,9 +1,8 @@
-"""Reads installed bytecode, and reports the connections that are open at the exit; see mod.rs.
+"""Reads installed bytecode; see mod.rs.
 
 The interpreter loads this module through PYTHONPATH. It must work on old versions of Python too.
 """
 
-import atexit
 import os
 import sys
 
@@ -33,43 +32,6 @@ def fall_back_to_installed_bytecode(prefix):
     SourceFileLoader.get_data = get_data
 
 
-def report_open_connections(server_ports, event_file):
-    """Writes the local port of each connection to the database to the pipe for events.
-
-    `events.rs` defines the format of these lines.
-    """
-    import _signal
-    from _socket import AF_INET, AF_INET6, socket
-
-    for name in os.listdir("/proc/self/fd"):
-        try:
-            connection = socket(fileno=int(name))
-        except OSError:
-            continue
-        try:
-            is_tcp = connection.family in (AF_INET, AF_INET6)
-            if is_tcp and str(connection.getpeername()[1]) in server_ports:
-                with open(event_file, "ab") as events:
-                    events.write(b"\n\0open at exit %d\n" % connection.getsockname()[1])
-        except OSError:
-            # The socket is not connected.
-            pass
-        finally:
-            connection.detach()
-    # The supervisor records the open connections whenever SIGINT gets its default action. If the
-    # program itself has set that action, the record is outdated, and Python will not renew it.
-    if _signal.getsignal(_signal.SIGINT) == _signal.SIG_DFL:
-        _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
-
-
-def report_open_connections_at_exit():
-    """Registers the first exit handler, which therefore runs after those of the program."""
-    server_ports = {os.environ.get("PGPORT"), os.environ.get("MYSQL_TCP_PORT")}
-    atexit.register(report_open_connections, server_ports, os.environ["ROWLOCK_EVENT_FILE"])
-    # A forked child has copies of its parent's connections, which the parent may still close.
-    os.register_at_fork(after_in_child=lambda: atexit.unregister(report_open_connections))
-
-
 def restore_search_path():
     """Gives the program the PYTHONPATH and the `sys.path` that it has without this module."""
     sys.path[:] = [entry for entry in sys.path if entry != DIRECTORY]
@@ -93,7 +55,5 @@ def load_hidden_module():
 
 if getattr(sys, "pycache_prefix", None):
     fall_back_to_installed_bytecode(sys.pycache_prefix)
-if sys.version_info >= (3, 7) and "ROWLOCK_EVENT_FILE" in os.environ:
-    report_open_connections_at_exit()
 restore_search_path()
 load_hidden_module()

@@ -151,7 +151,9 @@ impl Recording {
             });
             match result {
                 Ok(()) => {}
-                Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return self.cut_off(&stop),
+                Err(stop @ (Stop::Limit(_) | Stop::Failed(_) | Stop::EarlyTimer(_))) => {
+                    return self.cut_off(&stop);
+                }
                 // A hang is a difference too. The search with separate histories reports it.
                 Err(_) => return self.is_sharing_refuted.set(true),
             }

@@ -387,7 +387,9 @@ impl Recording {
             let (_, input) = node.parent.as_ref().expect("only the root has no parent");
             let behavior = match self.driver().deliver(&mut run, input, node.time) {
                 Ok(behavior) => behavior,
-                Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return Err(stop),
+                Err(stop @ (Stop::Limit(_) | Stop::Failed(_) | Stop::EarlyTimer(_))) => {
+                    return Err(stop);
+                }
                 // The failure counts as a different choice. If the search then uses this seed, it
                 // reports the failure itself.
                 Err(_) => return Ok(Some((at, Vec::new()))),

@@ -18,7 +18,7 @@ const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
 struct Drive<'a, F> {
     run: &'a mut Run,
     limits: &'a ProgramLimits,
-    /// The real time at which the call began.
+    /// The real time at which the call began, or at which the latest wait of a control ended.
     start: Instant,
     /// The time on the clock of the search's limits at which the program got its latest timer, or
     /// else at which the call began.
@@ -110,6 +110,11 @@ impl<F: FnMut(&mut Run) -> Result<bool, Stop>> Backend for Drive<'_, F> {
             self.run.set_wall_clock(time);
         }
         Ok(())
+    }
+
+    fn keep_waiting(&mut self) -> Result<(), Stop> {
+        self.start = Instant::now();
+        self.limits.check()
     }
 
     fn has_acted(&mut self) -> Result<bool, Stop> {

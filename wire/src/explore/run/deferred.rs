@@ -4,12 +4,13 @@
 //! expired in advance, and the server counts as stopped right after its response unless one of them
 //! does more than that. A periodic timer is followed only up to a limit, which the verdict then states.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use rowlock_engine::protocol::ClientRequest;
 use rowlock_model::program::CLOSING_TIME_MAX;
-use rowlock_program::Exit;
+use rowlock_program::{Ending, Exit};
 
 use super::{Behavior, Run, Waking};
 use crate::explore::stop::{ProgramLimits, Stop};
@@ -55,13 +56,13 @@ impl Run {
         }
         let active = self.active.clone();
         let mut closed = Vec::new();
-        let mut closed_by_request = Vec::new();
+        let mut closed_by_request = BTreeMap::new();
         let mut slept = 0;
         let work = loop {
             let mut next = self.expire_timers(limits)?;
             slept += next.waking.micros();
             if slept <= CLOSING_TIME_MAX.as_micros() as i64 {
-                closed_by_request.extend(&next.closed);
+                closed_by_request.extend(next.closed.iter().map(|at| (*at, Ending::Closed)));
             }
             closed.append(&mut next.closed);
             last.leaves_timer |= next.leaves_timer;
@@ -101,7 +102,7 @@ impl Run {
         }
         Ok(Behavior {
             closes_after_response: !closed_by_request.is_empty(),
-            ended_before_exit: closed_by_request,
+            endings: closed_by_request,
             exit: Some(Exit::Success),
             next_timer: None,
             slept: Duration::ZERO,

@@ -98,10 +98,6 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
             vec![rule(3, SeccompCmpOp::Eq, libc::MAP_SHARED)?],
         );
     }
-    if config.watches_interpreters {
-        let of_interrupt = rule(0, SeccompCmpOp::Eq, libc::SIGINT)?;
-        rules.insert(libc::SYS_rt_sigaction, vec![of_interrupt]);
-    }
     if config.may_freeze {
         rules.extend(template::CALLS.map(|number| (number, vec![])));
     }

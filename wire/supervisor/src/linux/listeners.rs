@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
+use std::net::TcpStream;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,8 +10,8 @@ use std::sync::{Mutex, PoisonError};
 
 use nix::unistd::Pid;
 
-use super::tracer::Call;
-use crate::Address;
+use super::tracer::{Call, descriptor_link};
+use crate::{Address, sys};
 
 /// The state of a listening socket in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
@@ -75,15 +76,16 @@ fn tcp_sockets() -> Vec<TcpSocket> {
     lines.filter_map(parse).collect()
 }
 
-/// Returns the local ports of the TCP sockets of a process.
-pub(super) fn tcp_ports_of(pid: Pid) -> Vec<u16> {
-    let own = sockets_of(pid).unwrap_or_default();
-    if own.is_empty() {
-        return Vec::new();
+/// Returns the local port of the TCP socket that a process has open under `descriptor`.
+pub(super) fn local_port(process: Pid, descriptor: i32) -> Option<u16> {
+    if let Ok(socket) = sys::copy_descriptor(process, descriptor) {
+        return Some(TcpStream::from(socket).local_addr().ok()?.port());
     }
-    let mut sockets = tcp_sockets();
-    sockets.retain(|socket| own.contains(&socket.inode));
-    sockets.iter().map(|socket| socket.port).collect()
+    // A container may forbid copying a descriptor. The table of all sockets is much slower to read.
+    let file = fs::metadata(descriptor_link(process, descriptor)).ok()?;
+    let inode = file.ino().to_string();
+    let mut sockets = tcp_sockets().into_iter();
+    Some(sockets.find(|socket| socket.inode == inode)?.port)
 }
 
 /// Returns whether `processes` listen on a TCP port, and no other process does.

@@ -14,6 +14,7 @@
 //! * `go_stacks` records the stacks from which a Go program writes to its sockets.
 //! * `frequency` keeps Node.js from sleeping in order to measure the speed of the processor.
 //! * `events` stops a thread before it writes an event, and can make that write fail.
+//! * `closes` records who closes a connection to the database, and asks `interpreter` whether Python is shutting down.
 //! * `ports` replaces the hard-coded ports of a server with free ones.
 //! * `listeners` finds out who listens at an address.
 //! * `view` protects the real files from changes, with the mounts that `overlay` makes on the
@@ -33,6 +34,7 @@
 
 mod arch;
 mod busy_wait;
+mod closes;
 mod copies;
 mod elf;
 mod events;
@@ -67,6 +69,7 @@ mod turns;
 mod vdso;
 mod view;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
@@ -83,9 +86,9 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use self::events::Decision;
 use self::template::Role;
-use self::tracer::State;
+use self::tracer::{State, Thread};
 pub use self::view::{Layer, View, can_confine};
-use crate::{Config, EventWrite, GoStack, Threads, Usage, sys};
+use crate::{Closer, Config, EventWrite, GoStack, Threads, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -414,9 +417,12 @@ impl Supervisor {
         lock(&self.state).is_working = true;
     }
 
-    /// Clears [`Usage::ports_at_shutdown`], because the program is still at work.
-    pub fn forget_shutdown(&self) {
-        lock(&self.state).usage.ports_at_shutdown.clear();
+    /// Returns who has closed each of the program's closed connections to its database, by the local port.
+    /// Returns `None` without [`Config::watches_interpreters`], or if the address of the database is unknown.
+    pub fn closers(&self) -> Option<BTreeMap<u16, Closer>> {
+        let state = lock(&self.state);
+        let is_watching = state.config.watches_interpreters && state.config.network.is_some();
+        is_watching.then(|| state.closes.by_port.clone())
     }
 
     /// Stops tracing the child processes that the program's first process creates from now on, so
@@ -450,6 +456,18 @@ impl Supervisor {
     /// Returns whether a process of the program holds an exclusive lock on a file in its view.
     pub fn holds_file_lock(&self) -> bool {
         lock(&self.state).holds_file_lock()
+    }
+
+    /// Returns whether the idle program has a connection to a service, and a thread that may be waiting for
+    /// input. A thread in a plain sleep is not.
+    pub fn may_await_service(&self) -> bool {
+        let mut state = lock(&self.state);
+        state.peer_sockets.has_open() && !state.threads.values().all(Thread::is_in_virtual_sleep)
+    }
+
+    /// Returns the number of the program's ptrace stops and exits so far. It grows whenever a timed wait ends.
+    pub fn stop_count(&self) -> u64 {
+        lock(&self.state).stop_count
     }
 
     /// Returns the real time since the program has sent the latest request that a service has not

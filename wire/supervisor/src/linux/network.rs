@@ -412,7 +412,7 @@ impl State {
 }
 
 /// Returns whether `address` is that of the database server, or an alias for it.
-fn leads_to_server(address: &Address, network: &Network) -> bool {
+pub(super) fn leads_to_server(address: &Address, network: &Network) -> bool {
     match (address, &network.server) {
         (Address::Ip(to), Some(Address::Ip(server))) => {
             let is_alias = network.aliases.contains(&(to.port(), server.port()));

@@ -54,6 +54,10 @@ impl PeerSockets {
         open
     }
 
+    pub(super) fn has_open(&mut self) -> bool {
+        !self.open_descriptors().is_empty()
+    }
+
     /// Returns the real time since the program has last sent data on a TCP connection on which the service
     /// has sent none since.
     pub(super) fn unanswered_for(&mut self) -> Option<Duration> {
@@ -109,7 +113,7 @@ mod tests {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (mut service, _) = listener.accept().unwrap();
         let mut sockets = PeerSockets::default();
- sockets.add(Pid::this(), client.as_raw_fd());
+        sockets.add(Pid::this(), client.as_raw_fd());
         assert_eq!(sockets.unanswered_for(), None);
         for _ in 0..2 {
             client.write_all(b"?").unwrap();
@@ -123,7 +127,10 @@ mod tests {
         }
         let moved = client.try_clone().unwrap();
         drop(client);
-        assert_eq!(sockets.open_descriptors(), [(Pid::this(), moved.as_raw_fd())]);
+        assert_eq!(
+            sockets.open_descriptors(),
+            [(Pid::this(), moved.as_raw_fd())]
+        );
         drop(moved);
         assert_eq!(sockets.open_descriptors(), []);
         assert!(sockets.0.is_empty());

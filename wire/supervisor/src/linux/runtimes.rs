@@ -30,6 +30,12 @@ const GO_SECTION: &[u8] = b".go.buildinfo\0";
 /// The type of the section with the hash table of the exported symbols.
 const SHT_GNU_HASH: u64 = 0x6fff_fff6;
 
+/// The type of an executable that is always loaded at the addresses that the linker has assumed.
+const ET_EXEC: u64 = 2;
+
+/// The size of `Elf64_Sym`, whose second word is the symbol's address.
+const SYMBOL_BYTES: u64 = 24;
+
 /// Returns whether a process has loaded a runtime that runs threads of its own beside those of the
 /// application.
 pub(super) fn has_managed_runtime(process: Pid) -> bool {
@@ -84,12 +90,28 @@ fn exports_any(file: &File, symbols: &[&str]) -> io::Result<bool> {
     let (sections, _) = read_sections(file)?;
     for hash_table in sections.iter().filter(|s| s.kind == SHT_GNU_HASH) {
         for symbol in symbols {
-            if exports(file, hash_table.offset, symbol)? {
+            if export_index(file, hash_table.offset, symbol)?.is_some() {
                 return Ok(true);
             }
         }
     }
     Ok(false)
+}
+
+/// Returns the address of an exported symbol in a process that has mapped the beginning of `file` at `start`.
+pub(super) fn exported_address(file: &File, start: u64, symbol: &str) -> io::Result<Option<u64>> {
+    let (sections, _) = read_sections(file)?;
+    for hash_table in sections.iter().filter(|s| s.kind == SHT_GNU_HASH) {
+        if let Some(index) = export_index(file, hash_table.offset, symbol)?
+            && let Some(symbols) = sections.get(hash_table.link)
+        {
+            let position = symbols.offset.saturating_add(index * SYMBOL_BYTES + 8);
+            let address = number(&read(file, position, 8)?);
+            let is_fixed = number(&read(file, 16, 2)?) == ET_EXEC;
+            return Ok(address.checked_add(if is_fixed { 0 } else { start }));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns whether an executable or a library contains Go's runtime.
@@ -104,10 +126,10 @@ pub(super) fn contains_go(file: &File) -> io::Result<bool> {
     }))
 }
 
-/// Returns whether the ELF file exports `symbol`, according to its GNU hash table at the offset
-/// `table`. Only the hashes are compared, and not the names, because only one symbol in two billion
+/// Returns the index of `symbol` among the symbols of an ELF file, if its GNU hash table at the offset
+/// `table` lists it. Only the hashes are compared, and not the names, because only one symbol in two billion
 /// would match by accident.
-fn exports(file: &File, table: u64, symbol: &str) -> io::Result<bool> {
+fn export_index(file: &File, table: u64, symbol: &str) -> io::Result<Option<u64>> {
     let word =
         |index: u64| Ok::<_, io::Error>(number(&read(file, table.saturating_add(4 * index), 4)?));
     let hash = symbol.bytes().fold(5_381_u32, |hash, byte| {
@@ -119,23 +141,23 @@ fn exports(file: &File, table: u64, symbol: &str) -> io::Result<bool> {
     let first_symbol = word(1)?;
     let buckets = 4 + 2 * word(2)?;
     let Some(bucket) = hash.checked_rem(bucket_count) else {
-        return Ok(false);
+        return Ok(None);
     };
     let first_in_bucket = word(buckets + bucket)?;
     if first_in_bucket == 0 || first_in_bucket < first_symbol {
-        return Ok(false);
+        return Ok(None);
     }
-    let mut link = buckets + bucket_count + first_in_bucket - first_symbol;
+    let mut index = first_in_bucket;
     loop {
         // The lowest bit marks the end of a chain.
-        let entry = word(link)?;
+        let entry = word(buckets + bucket_count + index - first_symbol)?;
         if entry | 1 == hash | 1 {
-            return Ok(true);
+            return Ok(Some(index));
         }
         if entry & 1 == 1 {
-            return Ok(false);
+            return Ok(None);
         }
-        link += 1;
+        index += 1;
     }
 }
 

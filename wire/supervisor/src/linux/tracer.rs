@@ -21,6 +21,7 @@ use rand_core::SeedableRng;
 
 use super::arch::{Registers, calls};
 use super::busy_wait::BusyWait;
+use super::closes::Closes;
 use super::events::Events;
 use super::files::{self, FileLog};
 use super::go_stacks::GoStacks;
@@ -167,7 +168,7 @@ pub(super) struct Thread {
     /// The address of the clock page, if this thread has loaded the program of its process.
     pub(super) clock_page: Option<u64>,
     /// Whether this thread has loaded Python, and the supervisor is to [watch](Config::watches_interpreters) for its
-    /// shutdown. A forked child is not watched, because it has copies of connections that its parent may still close.
+    /// shutdown. A forked child is not watched, because it usually exits without one.
     pub(super) is_interpreter: bool,
     /// Whether this thread has created the second thread of Node.js, and has yet to make its process stop at
     /// `open`, which the module [`frequency`](super::frequency) needs.
@@ -191,6 +192,7 @@ pub(super) struct State {
     pub(super) files: FileLog,
     pub(super) go_stacks: GoStacks,
     pub(super) events: Events,
+    pub(super) closes: Closes,
     /// The latest listing of each directory with private entries, by the process and the descriptor that read it.
     pub(super) listings: BTreeMap<(Pid, i32, PathBuf), Listing>,
     /// Whether the program has the second seccomp filter, which intercepts `execve` so that its
@@ -211,6 +213,7 @@ pub(super) struct State {
     /// The new child processes from which the supervisor is to detach at their first ptrace stop.
     leaving: BTreeSet<Pid>,
     pub(super) exit_status: Option<ExitStatus>,
+    pub(super) stop_count: u64,
     pub(super) turn: Turn,
     pub(super) role: Role,
     /// The next work of the tracer thread, if the program has just become a template.
@@ -243,6 +246,7 @@ pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
         let has_paused = match stop {
             Ok((tid, status)) => {
                 Cost::Stop.count();
+                state.stop_count += 1;
                 state.handle(tid, status);
                 state.threads.get(&tid).is_none_or(Thread::is_waiting)
                     || state.turn.sleepers.contains(tid)
@@ -284,6 +288,7 @@ impl State {
             files: FileLog::default(),
             go_stacks: GoStacks::default(),
             events: Events::default(),
+            closes: Closes::default(),
             listings: BTreeMap::new(),
             stops_at_executions: false,
             own_sockets: BTreeSet::new(),
@@ -293,6 +298,7 @@ impl State {
             releases_children: false,
             leaving: BTreeSet::new(),
             exit_status: None,
+            stop_count: 0,
             turn: Turn::default(),
             role,
             forker: None,
@@ -427,6 +433,7 @@ impl State {
             self.clock.forget(tid);
             self.events.forget(tid);
             self.go_stacks.forget(tid);
+            self.closes.forget(tid);
             if self.processes.first() == Some(&tid) {
                 self.exit_status.get_or_insert(ExitStatus::from_raw(status));
             }
@@ -479,6 +486,7 @@ impl State {
     fn start_program(&mut self, tid: Pid) -> nix::Result<()> {
         self.end_sqlite_thread(tid);
         self.go_stacks.forget(tid);
+        self.closes.forget(tid);
         // The thread that called `execve` has taken over the ID of its process, and is alone.
         self.threads
             .retain(|other, thread| *other == tid || thread.process != tid);
@@ -558,6 +566,9 @@ impl State {
         if let Some(answer) = self.watch_go_writes(call)? {
             return Ok(answer);
         }
+        if let Some(answer) = self.watch_closes(call)? {
+            return Ok(answer);
+        }
         if let Some(answer) = self.watch_events(call)? {
             return Ok(answer);
         }
@@ -607,7 +618,6 @@ impl State {
             libc::SYS_timer_create => create_timer(call),
             libc::SYS_timer_settime => Ok(Answer::Return(0)),
             libc::SYS_timerfd_create => self.create_timerfd(call),
-            libc::SYS_rt_sigaction => Ok(self.note_interrupt_action(call)),
             libc::SYS_getrandom => self.fill_random(call.tid, call.args[0], call.args[1]),
             libc::SYS_read => self.read_device(call),
             libc::SYS_getpid => Ok(Answer::Return(self.virtual_pid(process.as_raw().into()))),

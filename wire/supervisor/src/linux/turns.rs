@@ -71,7 +71,7 @@ impl Thread {
         matches!(self.scheduling, Scheduling::Resumed | Scheduling::Held(_))
     }
 
-    fn is_in_virtual_sleep(&self) -> bool {
+    pub(super) fn is_in_virtual_sleep(&self) -> bool {
         matches!(self.pending, Some((call, OnExit::EndWait(_)))
             if matches!(call.number, libc::SYS_nanosleep | libc::SYS_clock_nanosleep))
     }

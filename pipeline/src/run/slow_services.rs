@@ -1,0 +1,64 @@
+//! Repeats a search whose failure may be due to a service that is slow in real time.
+//!
+//! The module [`patience`](rowlock_program::driver::patience) explains the doubt, and the control that settles it.
+
+use std::sync::{PoisonError, RwLock};
+
+use rowlock_program::driver::patience::{Control, early_timers};
+use rowlock_scenarios::scenario::Body;
+
+use super::{Attempt, Case, CaseOutcome};
+use crate::Verdict;
+
+/// A control affects all programs of this process, so it runs while no other case with services is searched.
+static SEARCHES: RwLock<()> = RwLock::new(());
+
+/// Returns the result of `search`. If that is a failure, and a timer has fired while a service may have owed a
+/// response, returns the result of a repetition that waits for such responses instead.
+pub(super) fn search_with_control<E>(
+    case: &Case,
+    mut search: impl FnMut() -> Result<Attempt, E>,
+) -> Result<Attempt, E> {
+    if !may_use_services(case) {
+        return search();
+    }
+    let shared = SEARCHES.read().unwrap_or_else(PoisonError::into_inner);
+    let earlier = early_timers();
+    let attempt = search()?;
+    if early_timers() == earlier || !is_failure(&attempt) {
+        return Ok(attempt);
+    }
+    drop(shared);
+    let _alone = SEARCHES.write().unwrap_or_else(PoisonError::into_inner);
+    let control = Control::begin();
+    loop {
+        let waited = control.waited();
+        let attempt = search()?;
+        // A wait can make a run on a server exceed its time limit. The next search does not repeat that wait.
+        if is_failure(&attempt) || control.waited() == waited {
+            return Ok(attempt);
+        }
+    }
+}
+
+fn may_use_services(case: &Case) -> bool {
+    case.processes.iter().any(|process| match &process.body {
+        Body::External(program) => {
+            program.supervision.allow_network
+                || !program.services.allowed.is_empty()
+                || !program.services.trusted.is_empty()
+        }
+        _ => false,
+    })
+}
+
+/// Returns whether a result blames the programs. They may also have timed out before they reached their subject.
+fn is_failure(attempt: &Attempt) -> bool {
+    match &attempt.outcome {
+        CaseOutcome::Done(found, _) => {
+            found.violations().next().is_some() || matches!(found.verdict, Verdict::Vacuous(_))
+        }
+        CaseOutcome::Invalid(_) => true,
+        CaseOutcome::Unsupported(_) | CaseOutcome::Internal(_) => false,
+    }
+}
