@@ -132,9 +132,7 @@ pub(crate) fn read_in(
     let is_same_version = |a: &Source, b: &Source| {
         migrations::is_same_version(Path::new(&*a.path), Path::new(&*b.path))
     };
-    for files in files.chunk_by(is_same_version) {
-        undo::check(files, dialect)?;
-    }
+    undo::check(files.chunk_by(is_same_version), dialect)?;
     if let Some(first) = files.first_mut() {
         first.skipped_files = found.skipped.map(Into::into);
     }
@@ -146,7 +144,7 @@ pub(crate) fn read_in(
 fn single(file: Source, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
     let files = vec![file];
     if migrations::version_of(Path::new(&*files[0].path)).is_some() {
-        undo::check(&files, dialect)?;
+        undo::check([&files[..]], dialect)?;
     }
     Ok(files)
 }
@@ -229,12 +227,10 @@ impl Setup {
     /// Returns the clauses of the scope for the parts of a dump that describe its original database, and that
     /// do not apply to the database under test.
     pub fn omissions(&self, dialect: Dialect) -> Vec<String> {
-        // Only a dump that connects to its database describes it, and a translation can be costly.
-        let connects = |line: &str| line.starts_with("\\connect ");
-        if dialect != Dialect::Postgres || !self.text.lines().any(connects) {
+        if dialect != Dialect::Postgres {
             return Vec::new();
         }
-        psql_script::translate_concurrent(&self.text).omissions
+        psql_script::omissions(&self.text)
     }
 
     /// Maps a byte offset in the script to a file and a range in it. Without an offset, returns the
