@@ -3,20 +3,24 @@
 //! A real server cannot let time pass for SQL steps, so its search proves nothing about such a case.
 //! The simulator has rejected the SQL, and only its tokens are available. The analysis therefore errs
 //! in one direction: every reading of the clock counts as a comparison, unless it is plainly stored in
-//! a column, as in `NEW.updated_at := now()`, and no reachable code compares that column.
+//! a column, as in `NEW.updated_at := now()`, and no reachable code compares that column. A variable that
+//! is set to `now` counts as a reading wherever it is used.
 //!
 //! A statement *reaches* the definitions in the setup whose names it contains, and whatever those
 //! reach. Triggers, rules, policies and constraints belong to the definition of their table.
+
+mod expressions;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::{Token, names_clock, tokens, unquote};
-use rowlock_scenarios::expr::Expr;
-use rowlock_scenarios::scenario::Body;
+use rowlock_scenarios::expr::Operator;
+use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::setup::translate;
 
+use self::expressions::Times;
 use super::Case;
 
 /// How deeply strings that contain SQL are read, such as the argument of `EXECUTE` in the body of a
@@ -50,35 +54,58 @@ const PLAIN_CALLS: [&str; 9] = [
 ];
 
 /// Returns whether a step, a connect script or a property of `case` can reach a comparison with the
-/// clock. That is assumed if an expression such as `when` uses `now`, and if a program creates the
-/// schema, whose definitions are then unknown.
+/// clock. That is assumed if a program creates the schema, whose definitions are then unknown.
 pub(super) fn may_compare_with_clock(case: &Case) -> bool {
-    let mut sent = Vec::from_iter(case.queries().map(|(_, sql)| sql));
+    let queries = case.queries().map(|(_, sql)| read(sql, case.database));
+    let mut sent = Vec::from_iter(queries);
     for process in &case.processes {
-        if let Body::Steps(program) = &process.body
-            && program.expressions().any(Expr::reads_clock)
-        {
+        let times = Times::of_clock(process);
+        if times.iter().any(|times| times.is_operand(|_| true)) {
             return true;
         }
-        let steps = process.steps().iter().filter_map(|step| step.sql());
-        sent.extend(steps.map(|sql| &**sql));
-        sent.extend(process.connect.as_ref().map(|script| &*script.text));
+        let variables = times.map(|times| times.variables()).unwrap_or_default();
+        let code = sql_of(process).map(|sql| read(sql, case.database));
+        sent.extend(code.map(|code| bind_to_clock(code, &variables)));
     }
     let setups = Vec::from_iter(case.setup_scripts().map(|setup| &*setup.text));
     case.setup_steps.iter().any(|step| step.program().is_some())
-        || reaches_comparison(&sent, &setups, case.database)
+        || reaches_comparison(sent, &setups, &case.processes, case.database)
 }
 
-/// Returns whether one of the statements in `sent` can reach a comparison with the clock, in a
-/// database that the scripts `setups` have created.
-fn reaches_comparison(sent: &[&str], setups: &[&str], dialect: Dialect) -> bool {
-    let sent = sent.iter().map(|sql| read(sql, dialect));
+/// Returns the SQL of the steps of a process, of its connect script, and of the queries that follow its events.
+fn sql_of(process: &Process) -> impl Iterator<Item = &str> {
+    let steps = process.steps().iter().filter_map(|step| step.sql());
+    let queries = process.events.iter().flat_map(|event| &event.query);
+    let scripts = queries.map(|query| &query.text).chain(&process.connect);
+    steps.chain(scripts.map(|it| &it.text)).map(|sql| &**sql)
+}
+
+/// Replaces each binding of one of the `variables` with `:now`.
+fn bind_to_clock(mut code: Vec<Token>, variables: &[String]) -> Vec<Token> {
+    for at in 1..code.len() {
+        let is_cast = at > 1 && is_symbol(&code[at - 2], ':');
+        let is_binding = is_symbol(&code[at - 1], ':') && !is_cast;
+        if is_binding && variables.iter().any(|name| code[at].is(name)) {
+            code[at] = Token::Word("now".to_owned());
+        }
+    }
+    code
+}
+
+/// Returns whether one of the statements in `sent` can reach a comparison with the clock, in a database
+/// that the scripts `setups` have created, or returns a stored time that one of the `processes` compares.
+fn reaches_comparison(
+    sent: Vec<Vec<Token>>,
+    setups: &[&str],
+    processes: &[Process],
+    dialect: Dialect,
+) -> bool {
     let definitions = setups.iter().flat_map(|script| {
         let (translation, ranges) = translate(script, dialect);
         let ranges = ranges.into_iter();
         ranges.filter_map(move |range| Definition::of(&translation.sql[range], dialect))
     });
-    let reached = reach(sent.collect(), definitions.collect());
+    let reached = reach(sent, definitions.collect());
     let all = || {
         reached
             .iter()
@@ -100,6 +127,17 @@ fn reaches_comparison(sent: &[&str], setups: &[&str], dialect: Dialect) -> bool 
         let names = aliases(statement, &stamped);
         stamped.extend(names);
     }
+    let mut variables = Vec::new();
+    for times in processes
+        .iter()
+        .filter_map(|it| Times::of_columns(it, &stamped))
+    {
+        if times.is_operand(|operator| !matches!(operator, Operator::Equal | Operator::NotEqual)) {
+            return true;
+        }
+        variables.extend(times.variables());
+    }
+    stamped.extend(variables.iter().map(String::as_str));
     all().any(|statement| measures(statement, &stamped))
 }
 
@@ -466,6 +504,8 @@ fn measures(code: &[Token], columns: &BTreeSet<&str>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_scenarios::{Scenario, Source};
+
     use super::*;
 
     const TABLE: &str = "CREATE TABLE job (id int, until timestamptz, \
@@ -474,7 +514,8 @@ mod tests {
     #[track_caller]
     fn check(dialect: Dialect, cases: &[(&str, &str)], expected: bool) {
         for (setup, sql) in cases {
-            let found = reaches_comparison(&[*sql], &[TABLE, *setup], dialect);
+            let sent = vec![read(sql, dialect)];
+            let found = reaches_comparison(sent, &[TABLE, *setup], &[], dialect);
             assert_eq!(found, expected, "{setup}; {sql}");
         }
     }
@@ -587,6 +628,51 @@ mod tests {
         let column = "ALTER TABLE job ADD seen datetime(6) DEFAULT NOW(6) ON UPDATE NOW(6)";
         let stamp = "CREATE TRIGGER t BEFORE UPDATE ON job FOR EACH ROW SET NEW.seen = NOW()";
         check(Dialect::MySql, &[(column, UPDATE), (stamp, UPDATE)], false);
+    }
+
+    /// Returns whether a process may compare with the clock if it keeps `now` in the variables `started`
+    /// and `copy`, reads a job in the step `look`, and then takes a step with these `keys`.
+    fn compares_in_step(keys: &str) -> bool {
+        let text = format!(
+            r#"
+            title = "test"
+            databases = ["postgres"]
+            setup = "{TABLE}"
+            never = [{{ name = "none", sql = "SELECT id FROM job" }}]
+            [[process]]
+            name = "worker"
+            vars = {{ started = "", copy = "", seen = "" }}
+            step = [
+                {{ name = "look", sql = "SELECT * FROM job", set = {{ copy = "started" }} }},
+                {{ name = "begin", sql = "SELECT 1", set = {{ started = "now", seen = "look.created_at" }} }},
+                {{ name = "log", sql = "INSERT INTO log (a, b) VALUES (:copy, :seen)" }},
+                {{ name = "last", {keys} }},
+            ]
+            "#
+        );
+        let scenario = Scenario::parse(Source::new("test.toml", text));
+        may_compare_with_clock(&scenario.unwrap_or_else(|error| panic!("{error}")).cases[0])
+    }
+
+    #[test]
+    fn a_variable_with_the_time_counts_only_where_it_is_compared() {
+        for (keys, expected) in [
+            ("sql = 'SELECT 1'", false),
+            ("sql = 'SELECT 1', when = 'copy is not null'", false),
+            ("sql = 'UPDATE job SET until = :copy WHERE id > 0'", false),
+            ("sql = 'DELETE FROM job WHERE created_at = :seen'", false),
+            ("sql = 'SELECT 1', when = 'look.until < now'", true),
+            ("sql = 'SELECT 1', when = 'not look.until < copy'", true),
+            ("sql = 'SELECT 1', when = 'look.until < seen'", true),
+            ("sql = 'DELETE FROM job WHERE until < :copy'", true),
+            ("sql = 'DELETE FROM job WHERE until < :seen'", true),
+            (
+                "sql = 'UPDATE job SET until = :started', when = \"look.until < '2030-01-01'\"",
+                true,
+            ),
+        ] {
+            assert_eq!(compares_in_step(keys), expected, "{keys}");
+        }
     }
 
     #[test]

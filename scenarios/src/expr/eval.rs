@@ -35,16 +35,6 @@ pub struct EvalError {
 }
 
 impl Expr {
-    /// Returns whether the expression contains `now`.
-    pub fn reads_clock(&self) -> bool {
-        match &self.node {
-            Node::Literal(_) => false,
-            Node::Name(name) => *name == Name::Now,
-            Node::Not(inner) | Node::Negate(inner) | Node::IsNull(inner, _) => inner.reads_clock(),
-            Node::Binary(_, left, right) => left.reads_clock() || right.reads_clock(),
-        }
-    }
-
     /// Evaluates the expression.
     ///
     /// # Errors
