@@ -428,7 +428,7 @@ fn with_queries(statement: &Statement<'_>) -> Vec<(usize, Range<usize>)> {
 
 /// Returns the names in a statement that are in a place where a table is read. A column that has the
 /// name of a table, as in `SELECT account FROM transfer`, is not among them, nor is a `WITH` query.
-fn read_tables(statement: &Statement<'_>) -> Vec<TableName> {
+pub(crate) fn read_tables(statement: &Statement<'_>) -> Vec<TableName> {
     let queries = with_queries(statement);
     // The texts are compared, because quotes and case can distinguish two names.
     let text = |at: usize| statement.text(at..statement.name_end(at));
