@@ -49,6 +49,7 @@
 //!   or 2, as long as its items and its response refer to the same key.
 
 mod answer;
+mod conflicts;
 mod contrast;
 mod crashes;
 mod describe;
@@ -62,10 +63,12 @@ mod lines;
 mod masks;
 mod matching;
 mod migration;
+mod missing_order;
 mod oracle;
 mod order;
 mod outcome;
 mod overwrites;
+mod queries;
 mod serial;
 mod setup;
 mod shift;
@@ -90,6 +93,7 @@ pub use failure::{SerialFailure, output_tail};
 pub use ignore::{CACHE_TABLE, Exemption, compared_columns, is_session_table, reads_session};
 pub use judge::{Differences, Judgment, judge};
 pub use lines::without;
+pub use missing_order::MissingOrder;
 pub use oracle::{FLAG_REPETITIONS, Oracle};
 pub use serial::SerialOutcomes;
 pub use setup::setup_error;

@@ -9,13 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::finding::Subject;
-use rowlock_model::sql_text::TableName;
 
 use crate::form::{Canonicalizer, Form, count};
-use crate::lines::{Atom, Cell, Line, Source};
+use crate::lines::{Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
-use crate::summary::{Conflict, Conflicts};
-use crate::{AnswerKind, Oracle};
+use crate::{AnswerKind, Oracle, Table};
 
 /// A concurrent run, together with the serial runs that it is compared with, and the rules for when
 /// two values, such as generated keys or nearby timestamps, count as equal.
@@ -23,6 +21,8 @@ pub(crate) struct Comparison<'a> {
     pub(crate) oracle: &'a Oracle,
     pub(crate) forms: Canonicalizer<'a>,
     pub(crate) run: Outcome,
+    /// The tables at the end of the concurrent run.
+    pub(crate) tables: &'a [Table],
 }
 
 /// A candidate match between the concurrent run and one serial run. `ours` has the rows, effects
@@ -85,20 +85,6 @@ fn keys(outcome: &Outcome, actor: usize) -> BTreeSet<&Subject> {
     keys.collect()
 }
 
-/// Returns whether a run has changed rows of `table`, but only in columns that hold timestamps.
-fn changes_only_times(outcome: &Outcome, table: &TableName) -> bool {
-    let rows = outcome.lines_from(Source::Row);
-    let rows = rows.filter(|line| table.matches(&line.table));
-    let is_time = |cell: &&Cell| matches!(cell.atoms[..], [(_, Atom::Time(_))]);
-    let times = rows.clone().flat_map(|line| &line.cells).filter(is_time);
-    let columns = BTreeSet::from_iter(times.map(|cell| &cell.subject));
-    let rest = rows.map(|line| {
-        let cells = line.cells.iter().filter(|c| !columns.contains(&c.subject));
-        (Vec::from_iter(cells.map(|cell| &cell.atoms)), line.sign)
-    });
-    !columns.is_empty() && count(rest).is_empty()
-}
-
 impl Comparison<'_> {
     /// Returns the first request or process that has an unhandled error, such as a status 500,
     /// which it does not have in any serial run.
@@ -147,71 +133,9 @@ impl Comparison<'_> {
 
     /// Returns the serial runs in which only one request or process has run, and it is of this
     /// [`Class`]. They show what it does when nothing else has touched the database.
-    fn runs_alone(&self, class: &Class) -> impl Iterator<Item = &Sample> {
+    pub(crate) fn runs_alone(&self, class: &Class) -> impl Iterator<Item = &Sample> {
         let samples = self.oracle.samples.iter();
         samples.filter(move |sample| matches!(&sample.actors[..], [only] if only.class == *class))
-    }
-
-    /// Returns the database conflicts that concurrency has caused in the process with this index.
-    ///
-    /// The conflicts that the process, or its requests, also meet when running alone are
-    /// subtracted. For example, an `UPDATE` that marks notices as read matches no row whenever
-    /// there are none, so it is no evidence of a competing request.
-    pub(crate) fn new_conflicts(&self, process: usize) -> Conflicts {
-        self.conflicts_beyond(process, |serial, _| serial.actors.len() == 1)
-    }
-
-    /// Returns the conflicts of a process, without as many as each of its actors meets in a serial
-    /// run. Only those serial runs count for which `is_usual` returns true. It gets the run, and the
-    /// index of the actor's process in that run.
-    fn conflicts_beyond(&self, process: usize, is_usual: fn(&Sample, usize) -> bool) -> Conflicts {
-        let mut remaining = self.run.processes[process].summary.conflicts().clone();
-        for actor in self.run.actors.iter().filter(|a| a.process == process) {
-            let mut usual = Vec::new();
-            for serial in &self.oracle.samples {
-                let peers = serial.actors.iter().filter(|a| a.class == actor.class);
-                let peers = peers.filter(|peer| is_usual(serial, peer.process));
-                usual.extend(peers.map(|a| serial.processes[a.process].summary.usual_conflicts()));
-            }
-            for (key, number) in &mut remaining {
-                let most = usual.iter().filter_map(|serial| serial.get(key)).max();
-                *number = number.saturating_sub(most.copied().unwrap_or(0));
-            }
-        }
-        remaining.retain(|_, number| *number > 0);
-        remaining
-    }
-
-    /// Returns how many of the [new conflicts](Self::new_conflicts) of a process can explain a
-    /// failure. Two kinds of conflict cannot:
-    ///
-    /// - A conflict despite which the same request or process succeeds in a serial run. For example,
-    ///   an `UPDATE` that counts the first visit of a day matches no row in the second request.
-    /// - A write that matches no row in a table in which the actor changes nothing but timestamps,
-    ///   such as `last_seen`. Such a write need not belong to the work that was left undone.
-    fn fatal_conflicts(&self, process: usize) -> usize {
-        let conflicts = self.conflicts_beyond(process, |serial, process| {
-            let mut own = serial.actors.iter().filter(|a| a.process == process);
-            serial.actors.len() == 1 || own.all(|actor| !actor.answer.reports_failure())
-        });
-        let summary = &self.run.processes[process].summary;
-        let is_incidental = |table: &TableName| {
-            let actors = self.run.actors.iter().filter(|a| a.process == process);
-            let mut alone = actors.flat_map(|actor| self.runs_alone(&actor.class));
-            summary.refused_tables().all(|name| **name != *table.name)
-                && alone.any(|serial| changes_only_times(serial, table))
-        };
-        let fatal = conflicts.iter().filter(|((conflict, table), _)| {
-            *conflict != Conflict::Overtaken || !table.as_ref().is_some_and(is_incidental)
-        });
-        fatal.map(|(_, number)| *number as usize).sum()
-    }
-
-    /// Returns how many locks the process with this index has missed because of concurrency.
-    fn missed_locks(&self, process: usize) -> usize {
-        let conflicts = self.new_conflicts(process).into_iter();
-        let missed = conflicts.filter(|((conflict, _), _)| *conflict == Conflict::MissedLock);
-        missed.map(|(_, number)| number as usize).sum()
     }
 
     /// Returns the reason why the request or process with the index `at` may have left its work

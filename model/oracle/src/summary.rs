@@ -9,6 +9,7 @@ use rowlock_model::sql_text::{Statement, TableName, TransactionControl, Verb, fo
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
 use crate::order::Searches;
+use crate::queries::Queries;
 
 /// A request to the database that has completed.
 #[derive(Clone, Copy, Debug)]
@@ -105,8 +106,11 @@ pub(crate) enum Conflict {
     MissedLock,
 }
 
+/// A kind of conflict, with the table of the statement that has met it.
+pub(crate) type ConflictKey = (Conflict, Option<TableName>);
+
 /// The number of conflicts of each kind, by the table of their statement.
-pub(crate) type Conflicts = BTreeMap<(Conflict, Option<TableName>), u32>;
+pub(crate) type Conflicts = BTreeMap<ConflictKey, u32>;
 
 /// Whether a process has committed a write, and whether it may have undone that write on purpose.
 /// For example, a worker marks a job as running, loses a connection, and marks the job as new again.
@@ -157,6 +161,7 @@ pub struct StatementSummary {
     /// The uncommitted writes and the savepoints of each open transaction, by the number of its
     /// connection.
     open: BTreeMap<usize, Vec<Pending>>,
+    queries: Queries,
 }
 
 /// Returns whether a statement has got its lock, or `None` if it calls no try-lock.
@@ -282,11 +287,14 @@ impl StatementSummary {
         let is_matched = has_rows(reply) || exchange.has_matched;
         let writes = statement.writes();
         let skip_locked_result = statement.skips_locked().then_some(is_matched);
-        match try_lock_result(statement, reply).or(skip_locked_result) {
-            Some(true) => self.has_locked = true,
+        let lock_result = try_lock_result(statement, reply).or(skip_locked_result);
+        self.has_locked |= lock_result == Some(true);
+        match lock_result {
             Some(false) => self.record_conflict(Conflict::MissedLock, Some(statement)),
-            None if writes.is_empty() || is_matched => {}
-            None => self.record_conflict(Conflict::Overtaken, Some(statement)),
+            None if !writes.is_empty() && !is_matched => {
+                self.record_conflict(Conflict::Overtaken, Some(statement));
+            }
+            Some(true) | None => self.queries.record(statement, reply),
         }
         for write in writes {
             if !is_matched {
@@ -304,8 +312,9 @@ impl StatementSummary {
     }
 
     fn record_conflict(&mut self, conflict: Conflict, statement: Option<&Statement<'_>>) {
-        let table = statement.and_then(Statement::table);
-        *self.conflicts.entry((conflict, table)).or_default() += 1;
+        let key = (conflict, statement.and_then(Statement::table));
+        self.queries.record_conflict(key.clone());
+        *self.conflicts.entry(key).or_default() += 1;
         self.record_disturbance();
     }
 
@@ -406,19 +415,25 @@ impl StatementSummary {
         }
     }
 
-    /// Forgets the transactions that are still open, because the process has ended.
+    /// Forgets the transactions that are still open, because the process has ended. Its queries matter
+    /// only beside a conflict, so they are otherwise forgotten too, which lets more states be equal.
     pub fn close(&mut self) {
         self.open.clear();
+        if self.conflicts.is_empty() {
+            self.queries = Queries::default();
+        }
     }
 
     /// Reduces each count of conflicts to at most 1 and each count of writes to at most `limit`, and
-    /// removes repeated entries from the open transactions.
+    /// removes repeated entries from the open transactions. It also forgets the queries, so it must not be
+    /// called for a program, which can report a failure that they explain.
     ///
     /// The summary is part of the model checker's state. With growing counts, a process that loops
     /// would never return to an earlier state, and the search would not end. The lost precision can
     /// change the kind of a finding. In a run with a fault, the judge also compares how many writes
     /// a process has committed, so `limit` must then exceed their number in the serial runs.
     pub fn saturate(&mut self, limit: u32) {
+        self.queries = Queries::default();
         self.conflicts.values_mut().for_each(|count| *count = 1);
         for writes in self.committed.values_mut() {
             writes.matched = writes.matched.min(limit);
@@ -468,6 +483,10 @@ impl StatementSummary {
 
     pub(crate) fn searches(&self) -> &Searches {
         &self.searches
+    }
+
+    pub(crate) fn queries(&self) -> &Queries {
+        &self.queries
     }
 
     pub(crate) fn conflicts(&self) -> &Conflicts {

@@ -1647,6 +1647,90 @@ fn a_timestamp_that_was_not_updated_does_not_explain_a_failure() {
     ]);
 }
 
+/// Asserts whether a run passes in which `winner` has left `rows`, and another request or process has failed.
+/// Each case has the statements of the latter. `second` has the rows and the statements of a second serial turn.
+#[track_caller]
+fn assert_failures(
+    initial: &str,
+    (rows, winner): (&str, &str),
+    second: (&str, &str),
+    cases: &[(&str, bool)],
+) {
+    for (success, failure) in [("POST /add 200", "POST /add 403"), ("exit 0", "exit 1")] {
+        let [winner, later] = [winner, second.1].map(|sql| format!("{sql} => {success}"));
+        let program = Program::new(initial, [(rows, &winner), (second.0, &later)]);
+        for (loser, holds) in cases {
+            let run = program.run(rows, &[&winner, &format!("{loser} => {failure}")]);
+            let found = result(&program.oracle(), &run, &[]);
+            let expected = if *holds { "holds" } else { "differs" };
+            assert!(found.starts_with(expected), "{loser} => {failure}: {found}");
+        }
+    }
+}
+
+#[test]
+fn the_conflict_of_an_optional_write_explains_a_failure_only_if_no_query_does() {
+    // Only the first request inserts the visit. Each locks the account for a moment.
+    const WORK: &str = "UPDATE account; UPDATE t; UPDATE account";
+    let state = |visit, n| format!("visit(day):{visit}; t(n): {n}; account(ok): 1; plan(n): 1");
+    assert_failures(
+        &state("", 0),
+        (&state(" 1", 1), &format!("INSERT INTO visit; {WORK}")),
+        (&state(" 1", 2), WORK),
+        &[
+            ("INSERT INTO visit ?23505; SELECT ok FROM account", false),
+            ("SELECT ok FROM account; INSERT INTO visit ?23505", false),
+            ("SELECT ok FROM a_view; INSERT INTO visit ?none", false),
+            ("INSERT INTO visit ?23505; SELECT day FROM visit", false),
+            (
+                "SELECT day FROM visit ?none; INSERT INTO visit ?23505",
+                true,
+            ),
+            ("SELECT oid FROM pg_type; INSERT INTO visit ?23505", true),
+            ("INSERT INTO visit ?23505; SELECT n FROM plan", true),
+        ],
+    );
+
+    // The optional write and the work are in one table.
+    let state = |is_seen, n| format!("t(is_seen,n): {is_seen},{n}");
+    assert_failures(
+        &state(0, 0),
+        (&state(1, 1), "UPDATE t SET is_seen = 1; UPDATE t"),
+        (&state(1, 2), "UPDATE t"),
+        &[("SELECT * FROM t; UPDATE t ?none; SELECT n FROM t", false)],
+    );
+}
+
+#[test]
+fn the_conflict_of_a_needed_write_explains_a_failure_unless_the_actor_goes_on() {
+    const WORK: &str = "UPDATE stock; UPDATE account";
+    let state = |n| format!("stock(n): {n}; account(n): {n}; plan(n): 1");
+    assert_failures(
+        &state(0),
+        (&state(1), WORK),
+        (&state(2), WORK),
+        &[
+            ("SELECT n FROM stock, account; UPDATE stock ?none", true),
+            ("SELECT n FROM account; UPDATE stock ?40001", true),
+            ("SELECT n FROM account; COMMIT ?40001", true),
+            ("UPDATE stock ?23514; SELECT n FROM stock, plan", true),
+            (
+                "UPDATE stock ?none; SELECT n FROM account; UPDATE stock ?none",
+                true,
+            ),
+            (
+                "SELECT n FROM account; SELECT pg_try_advisory_lock(1) ?false",
+                true,
+            ),
+            ("UPDATE stock ?none; SELECT n FROM account", false),
+            (
+                "SELECT pg_try_advisory_lock(1) ?false; SELECT n FROM account",
+                false,
+            ),
+        ],
+    );
+}
+
 #[test]
 fn the_conflict_of_a_server_may_be_that_of_its_successful_request() {
     const ADD: &str = "UPDATE t => POST /add 200";
