@@ -196,3 +196,45 @@ sql = 'SELECT n FROM job WHERE n <> 0'
     assert!(matches!(retyped, Verdict::Unsupported(_)), "{retyped}");
     assert_eq!(explore_with("ADD note text").verdict, Verdict::Holds);
 }
+
+/// Explores a process that polls until another one sets `n`, and then records whether it has had to wait. After each
+/// futile poll it takes the step `wait`. It also stops polling once `limit` is true.
+fn explore_poller(wait: &str, limit: &str) -> Exploration {
+    explore(&format!(
+        r#"
+guarantees = ["no race"]
+
+[[process]]
+name = "setter"
+step = [{{ sql = "UPDATE job SET n = 1 WHERE id = 1" }}]
+
+[[process]]
+name = "poller"
+repeat = true
+vars = {{ polls = 0 }}
+until = "read.n == 1 or {limit}"
+step = [
+  {{ name = "read", sql = "SELECT n FROM job WHERE id = 1" }},
+  {{ when = "read.n == 0", {wait} }},
+  {{ when = "polls > 0 and (read.n == 1 or {limit})", sql = "INSERT INTO job VALUES (2, 0)" }},
+]
+"#
+    ))
+}
+
+#[test]
+fn a_finding_is_incomplete_if_a_long_serial_order_may_have_its_outcome() {
+    let counts = r#"app = "waits", set = { polls = "polls + 1" }"#;
+    assert_eq!(explore_poller(counts, "polls == 3").verdict, Verdict::Holds);
+    let verdict = explore_poller(counts, "polls == 1100").verdict;
+    assert!(matches!(verdict, Verdict::Incomplete(_)), "{verdict}");
+    assert!(verdict.to_string().contains("`poller` takes too long"));
+}
+
+#[test]
+fn a_finding_stands_if_the_process_of_an_unfinished_serial_order_repeats_its_state() {
+    for wait in [r#"app = "waits""#, r#"sleep = "1s""#] {
+        let found = explore_poller(&format!(r#"{wait}, set = {{ polls = "1" }}"#), "polls == 2");
+        assert_eq!(found.violations().count(), 1, "{wait}: {}", found.verdict);
+    }
+}

@@ -867,6 +867,7 @@ impl ActiveExploration {
         found.add_leftovers(findings.has_untried_statements.then(untried_statements));
         found.add_leftovers(self.global.has_possible_leak.then(Leftover::possible_leak));
         found.add_leftovers(self.simulator_leftover());
+        found.add_leftovers(self.race_leftover());
         found.scope.unused = self.unused_bounds(&found.verdict);
         let tolerances = self.race_tolerances(&found.verdict);
         found.scope.omissions.extend(tolerances);

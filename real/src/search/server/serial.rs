@@ -26,8 +26,7 @@ const MAX_SCRIPT_STEPS: u32 = 200;
 /// comparison with the simulator. Such a run gives up early on a process that waits.
 const BRIEF_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// In a serial run, the number of sleeps after which a process is assumed to be waiting for a
-/// process that comes later in the order, and so never to finish.
+/// The number of sleeps after which a serial run is cut off.
 const MAX_SLEEPS: u32 = 200;
 
 /// The number of transactions from which a process that has not finished counts as being in a loop.
@@ -116,7 +115,7 @@ impl Execution<'_> {
     }
 
     /// Runs only `process` until it has nothing to do and satisfies `is_done`. Returns false if it
-    /// waits for another process.
+    /// stays idle or keeps sleeping, as it does if it waits for another process.
     pub(crate) fn run_alone(
         &mut self,
         process: usize,

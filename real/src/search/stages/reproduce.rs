@@ -102,7 +102,8 @@ fn plan<'a>(
 
 fn judge(options: &SearchOptions<'_>, serial: &SerialRuns, run: &RunRecord) -> Option<Judgment> {
     let (outcome, accesses) = run.outcome.as_ref()?;
-    serial.judge(options.case, outcome, accesses, run.timing())
+    let judgment = serial.judge(options.case, outcome, accesses, run.timing());
+    judgment.filter(|judgment| serial.leftover_instead_of(&judgment.finding).is_none())
 }
 
 /// Like [`optional`], but also turns a sign of state in the servers' memory into `None`. It is for

@@ -440,6 +440,10 @@ impl<'a> Search<'a> {
             return Ok(None);
         };
         serial.reconsider(runner, case, outcome, timing, &judgment.finding)?;
+        if let Some(leftover) = serial.leftover_instead_of(&judgment.finding) {
+            self.activity.gap.get_or_insert(leftover);
+            return Ok(None);
+        }
         match serial.instability(&judgment.finding) {
             None => Ok(Some(judgment)),
             Some(reason) if self.options.keeps_going => {

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::finding::{Finding, FindingKind};
+use rowlock_model::leftover::Leftover;
 use rowlock_oracle::{
-    Access, Exemption, Judgment, KnownTurn, Oracle, Run, SerialOutcomes, SerialRun, TurnPosition,
-    judge, setup_error,
+    Access, Exemption, Judgment, KnownTurn, MissingOrder, Oracle, Run, SerialOutcomes, SerialRun,
+    TurnPosition, judge, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -47,10 +48,11 @@ pub(crate) struct SerialRuns {
     /// The beginnings of the orders in which requests have behaved as in their tests, each with those
     /// results.
     known: Vec<(Vec<Turn>, Vec<KnownTurn>)>,
-    /// The label of a process that has not ended in some order.
-    waiter: Option<Arc<str>>,
-    /// The label of such a process that was still committing writes, so that a correct outcome may be
-    /// missing.
+    /// An order in which a process has not ended. The state of a program is unknown, and one that repeats
+    /// a request may still count its attempts, so there is no evidence that it would never have ended.
+    missing_order: Option<MissingOrder>,
+    /// The label of such a process that was still committing writes. It probably needed only more time, so no
+    /// search is made.
     unfinished_writer: Option<Arc<str>>,
     /// The groups of identical processes in which some process has failed in every serial order
     /// that finished, each with an explanation of the failure.
@@ -104,26 +106,10 @@ pub(crate) fn run_serial_orders(
         serial.exemptions = test.map_or(&[], |test| test.exemptions);
         serial.oracle = Some(serial.make_oracle(case, &[])?);
         if case.has_programs_on_sqlite() && case.bounds.delays > Some(0) {
-            serial.delayed = run_with_delays(runner, case)?;
+            serial.run_with_delays(runner, case)?;
         }
     }
     Ok(serial)
-}
-
-/// Runs the serial orders with a delay before each process or request in turn, and returns the outcomes
-/// for each position of the delay. They show what may differ just because time has passed, as when a
-/// coupon expires between two requests.
-fn run_with_delays(runner: &mut dyn Runner, case: &Case) -> Result<Vec<Vec<SerialRun>>, Halt> {
-    let orders = distinct_orders(case);
-    let mut by_position = vec![Vec::new(); orders.first().map_or(0, Vec::len)];
-    for (position, runs) in by_position.iter_mut().enumerate() {
-        for order in &orders {
-            let mut plan = SerialPlan::new(order, Processes::Usual);
-            plan.delay_before = Some(position);
-            runs.extend(prefixes_of(case, order, runner.run_serial(&plan)?.outcomes));
-        }
-    }
-    Ok(by_position)
 }
 
 /// Labels the `outcomes` of a serial run of `order`, which are those at its start and after each process
@@ -228,9 +214,9 @@ impl SerialRuns {
         self.first_statements
             .extend(first.map(|turn| (turn, record.first_statements)));
         if let Some(process) = record.waiter {
-            self.waiter = Some(Arc::clone(&case.processes[process].label));
+            self.note_cutoff(case, process);
             if record.was_waiter_writing {
-                self.unfinished_writer.clone_from(&self.waiter);
+                self.unfinished_writer = Some(Arc::clone(&case.processes[process].label));
             }
             return Ok(());
         }
@@ -245,6 +231,34 @@ impl SerialRuns {
             self.failing.retain(|(group, _)| fails(group));
         }
         self.orders.push(order);
+        Ok(())
+    }
+
+    /// Records that a serial run has been cut off during the turn of `process`.
+    fn note_cutoff(&mut self, case: &Case, process: usize) {
+        self.missing_order = Some(MissingOrder {
+            process: Arc::clone(&case.processes[process].label),
+        });
+    }
+
+    /// Runs the serial orders with a delay before each process or request in turn, and records the outcomes
+    /// for each position of the delay. They show what may differ just because time has passed, as when a
+    /// coupon expires between two requests.
+    fn run_with_delays(&mut self, runner: &mut dyn Runner, case: &Case) -> Result<(), Halt> {
+        let orders = distinct_orders(case);
+        for position in 0..orders.first().map_or(0, Vec::len) {
+            let mut runs = Vec::new();
+            for order in &orders {
+                let mut plan = SerialPlan::new(order, Processes::Usual);
+                plan.delay_before = Some(position);
+                let record = runner.run_serial(&plan)?;
+                if let Some(process) = record.waiter {
+                    self.note_cutoff(case, process);
+                }
+                runs.extend(prefixes_of(case, order, record.outcomes));
+            }
+            self.delayed.push(runs);
+        }
         Ok(())
     }
 
@@ -277,7 +291,14 @@ impl SerialRuns {
 
     /// If no serial order has finished, returns the label of a process that did not finish.
     pub(crate) fn endless(&self) -> Option<&str> {
-        self.waiter.as_deref().filter(|_| self.orders.is_empty())
+        let order = self.missing_order.as_ref()?;
+        self.orders.is_empty().then_some(&*order.process)
+    }
+
+    /// Returns the leftover that replaces `finding` if an order which has not ended may explain that finding.
+    pub(super) fn leftover_instead_of(&self, finding: &Finding) -> Option<Leftover> {
+        let order = self.missing_order.as_ref()?;
+        order.may_explain(finding).then(|| order.leftover())
     }
 
     /// Returns whether a process of this group fails in every serial order.

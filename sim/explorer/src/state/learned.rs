@@ -87,6 +87,8 @@ pub(crate) struct Findings {
     /// Whether some run has had a deadlock and has nevertheless passed the `no race` check, for
     /// example because the aborted transaction was retried.
     pub(crate) has_harmless_deadlock: bool,
+    /// Whether `no race` has rejected a run that a [missing order](rowlock_oracle::MissingOrder) may explain.
+    pub(crate) has_undecided_run: bool,
     /// Whether the clock could advance to a server timeout that a script has set, such as
     /// `lock_timeout`, although the user has not allowed clock advances.
     pub(crate) has_timeouts: bool,
@@ -138,6 +140,7 @@ impl Findings {
             has_window,
             has_more_delays,
             has_harmless_deadlock,
+            has_undecided_run,
             has_timeouts,
             has_longer_timeouts,
             has_timed_out_cycle,
@@ -165,6 +168,7 @@ impl Findings {
             has_window,
             has_more_delays,
             has_harmless_deadlock,
+            has_undecided_run,
             has_timeouts,
             has_longer_timeouts,
             has_timed_out_cycle,

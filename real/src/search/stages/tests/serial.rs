@@ -222,6 +222,20 @@ fn a_case_is_vacuous_only_if_no_serial_order_ends() {
 }
 
 #[test]
+fn an_order_that_is_cut_off_weakens_a_finding_but_not_a_pass() {
+    let hanging = &[Read("x"), HangIf(0)];
+    let with_cutoff = |program| {
+        let is_second_order = |log: &[Call]| log == [Serial, Serial];
+        let mut runner = twice(program).substituting(Box::new(is_second_order), hanging);
+        runner.check()
+    };
+    assert_eq!(with_cutoff(ATOMIC_UPDATE).verdict, Verdict::Holds);
+    let result = with_cutoff(LOST_UPDATE);
+    assert_eq!(result.violations().count(), 0);
+    assert!(why_incomplete(&result.verdict).contains("takes too long"));
+}
+
+#[test]
 fn a_process_that_fails_in_every_order_is_an_error_of_the_setup() {
     for compares_outcomes in [true, false] {
         let mut runner = ModelRunner::new(&[&[Increment("y")], &[Read("x"), RespondIf(0, 500)]]);

@@ -139,7 +139,10 @@ impl GlobalState {
         let mut oracle = results.after_jump.clone().expect("a run has had a jump");
         for jumps in placements(series, results.turns) {
             match SerialRuns::collect(self, &jumps) {
-                Ok(found) => oracle = oracle.with_serial_runs(&found.into_runs()),
+                Ok(found) => {
+                    self.race().serial_results.add_missing_order(&found);
+                    oracle = oracle.with_serial_runs(&found.into_runs());
+                }
                 Err(PathAbort::Error(error)) => return Err(error),
                 // Omitting a serial run is safe: it can only make the comparison stricter.
                 Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => {}

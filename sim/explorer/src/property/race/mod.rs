@@ -11,6 +11,7 @@ mod serial;
 
 use rowlock_model::finding::FindingKind;
 use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::leftover::Leftover;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
@@ -45,6 +46,15 @@ impl Explorer {
     }
 }
 
+impl SerialResults {
+    /// Records the order that has been cut off in `found`, unless one is known already.
+    fn add_missing_order(&mut self, found: &SerialRuns) {
+        if self.missing_order.is_none() {
+            self.missing_order.clone_from(&found.missing_order);
+        }
+    }
+}
+
 impl GlobalState {
     /// Starts the processes. If an external program fails before its first request, it would fail
     /// in every order, so that is returned as an error in the setup instead of a violation.
@@ -76,6 +86,8 @@ impl GlobalState {
             ignore: old.ignore,
             plans: Some(old.plans.unwrap_or_default()),
             jump_requests: old.jump_requests,
+            // A run that an earlier query plan has left undecided stays so.
+            missing_order: old.missing_order,
             omits_jumps: old.omits_jumps,
             ..SerialResults::default()
         };
@@ -85,6 +97,7 @@ impl GlobalState {
             return Err(error.into());
         }
         race.serial_results.looping.clone_from(&found.looping);
+        race.serial_results.add_missing_order(&found);
         let most_writes = found.most_writes();
         // If a run of a program was abandoned, a correct outcome may be missing, so no comparison
         // is made.
@@ -236,6 +249,12 @@ impl GlobalState {
         let judge_with = |oracle: &Oracle| judge(oracle, &run, accesses, dialect);
         let judgment = race.serial_results.judge(&jumps, judge_with);
         let has_deadlock = run.processes.iter().any(|p| p.summary.has_deadlocked());
+        let missing_order = race.serial_results.missing_order.as_ref();
+        let mut both = missing_order.zip(judgment.as_ref()).into_iter();
+        if both.any(|(order, judgment)| order.may_explain(&judgment.finding)) {
+            self.findings.has_undecided_run = true;
+            return Ok(None);
+        }
         self.findings.has_harmless_deadlock |= has_deadlock && judgment.is_none();
         Ok(judgment)
     }
@@ -290,6 +309,14 @@ impl ActiveExploration {
                 results.looping.as_ref()?
             )))
         })
+    }
+
+    /// Returns a leftover if some run could not be judged because the outcome of a serial order is missing.
+    pub(crate) fn race_leftover(&self) -> Option<Leftover> {
+        let results = &self.global.race.as_ref()?.serial_results;
+        let order = results.missing_order.as_ref()?;
+        let has_undecided_run = self.global.findings.has_undecided_run;
+        has_undecided_run.then(|| order.leftover())
     }
 
     /// Returns the clauses that the check `no race` adds to the scope of a verdict.

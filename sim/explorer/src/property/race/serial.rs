@@ -8,6 +8,10 @@
 //! In these runs, a pooler always assigns its first free server connection, so a process keeps the
 //! state of its session. An outcome that occurs only with another assignment is therefore reported,
 //! instead of counting as correct.
+//!
+//! An order has no outcome if its process waits for one that comes later. The evidence for that is a
+//! process that has no step left to take, or that [returns to an earlier state](Checkpoint). Any other
+//! turn that reaches the limit on steps gives a [`MissingOrder`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,18 +20,18 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_oracle::{FLAG_REPETITIONS, Run, SerialFailure, SerialRun, setup_error};
+use rowlock_oracle::{FLAG_REPETITIONS, MissingOrder, Run, SerialFailure, SerialRun, setup_error};
 use rustc_hash::FxHashSet;
 
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::state::choices::is_work;
-use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::global::{GlobalState, PathAbort, Phase, ProcessState};
 use crate::state::learned::Fact;
 use crate::state::outcome::serial_results::Step;
 use crate::state::trie::Action;
 
-/// The number of steps after which a process that runs alone is assumed never to end. The first
+/// The number of steps after which the turn of a process that runs alone is cut off. The first
 /// value is for external programs, and the second for all other processes. The first is high
 /// because external programs have limits of their own, which take effect earlier.
 const STEPS_MAX: (usize, usize) = (100_000, 2_000);
@@ -65,6 +69,49 @@ struct Turn {
     error: Option<DbError>,
 }
 
+/// A state in a long turn. If the turn returns to it, the process would repeat the same steps forever.
+#[derive(Debug)]
+struct Checkpoint {
+    process: ProcessState,
+    server: u128,
+    now_micros: i64,
+    /// Whether the process has been in another state since.
+    is_left: bool,
+}
+
+impl Checkpoint {
+    fn new(global: &mut GlobalState, process: usize) -> Checkpoint {
+        let now_micros = global.db.now_micros();
+        Checkpoint {
+            process: global.state.processes[process],
+            server: server_fingerprint_at(global, now_micros),
+            now_micros,
+            is_left: false,
+        }
+    }
+
+    /// Returns whether the process has left this state, and is in it again. Time may have passed unless
+    /// some code compares a time with the clock, since the process may then be waiting for a deadline.
+    fn recurs(&mut self, global: &mut GlobalState, process: usize) -> bool {
+        if global.state.processes[process] != self.process {
+            self.is_left = true;
+            return false;
+        }
+        self.is_left
+            && (global.db.now_micros() == self.now_micros || !global.compares_with_clock())
+            && server_fingerprint_at(global, self.now_micros) == self.server
+    }
+}
+
+/// Returns the fingerprint that the server would have if its clock showed `now_micros`.
+fn server_fingerprint_at(global: &mut GlobalState, now_micros: i64) -> u128 {
+    let mark = global.mark();
+    global.db.set_now_micros(now_micros);
+    let fingerprint = global.db.fingerprint();
+    global.undo_to(mark);
+    fingerprint
+}
+
 /// A clock advance that is inserted into every serial run, between the work of one process or
 /// request and that of the next.
 #[derive(Clone, Copy, Debug)]
@@ -94,8 +141,10 @@ pub(super) struct SerialRuns {
     /// cannot have been waiting for one of them, so it is probably in an endless loop.
     pub(super) looping: Option<Arc<str>>,
     /// The name of a process that was still committing writes when it reached its limit on steps. It
-    /// may have needed only more steps, so the outcome of its order may be missing.
+    /// probably needed only more steps, so no run is compared with the remaining orders.
     unfinished_writer: Option<Arc<str>>,
+    /// The first order that was cut off although its process may have needed only more steps.
+    pub(super) missing_order: Option<MissingOrder>,
     /// The reason why some serial runs could not be made, if there is one.
     gap: Option<String>,
 }
@@ -265,13 +314,17 @@ impl SerialRuns {
             STEPS_MAX.1
         };
         let mut writes_halfway = None;
+        let mut checkpoint = None;
+        let mut is_in_cycle = false;
         while turn.steps < steps_max {
             turn.steps += 1;
-            if turn.steps > steps_max / 2 && writes_halfway.is_none() {
-                writes_halfway = Some(global.write_count());
-            }
             if let Some(choice) = next.take() {
                 self.take(global, &mut turn, choice)?;
+                if turn.steps > steps_max / 2 && !is_in_cycle {
+                    writes_halfway.get_or_insert_with(|| global.write_count());
+                    let start = checkpoint.get_or_insert_with(|| Checkpoint::new(global, process));
+                    is_in_cycle = start.recurs(global, process);
+                }
             }
             let (arrivals, mut work): (Vec<_>, Vec<_>) = own_choices(global, process)
                 .into_iter()
@@ -304,14 +357,18 @@ impl SerialRuns {
                 }
             }
         }
-        // The process has not finished. Either it waits for a process that comes later in this
-        // order, or it never exits.
+        // The process has not finished.
         let is_writing = writes_halfway.is_some_and(|writes| global.write_count() > writes);
         let name = &global.config.actors[process].name;
         self.endless.get_or_insert_with(|| Arc::clone(name));
-        if is_writing && turn.steps >= steps_max {
-            self.unfinished_writer
-                .get_or_insert_with(|| Arc::clone(name));
+        if turn.steps >= steps_max && !is_in_cycle {
+            if is_writing {
+                self.unfinished_writer
+                    .get_or_insert_with(|| Arc::clone(name));
+            }
+            self.missing_order.get_or_insert_with(|| MissingOrder {
+                process: Arc::clone(name),
+            });
         }
         let processes = global.state.processes.iter();
         let is_last = processes

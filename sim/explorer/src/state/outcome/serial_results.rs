@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::Choice;
-use rowlock_oracle::{Oracle, Run};
+use rowlock_oracle::{MissingOrder, Oracle, Run};
 
 /// The results of running the processes one after another in every order (the *serial runs*). The
 /// `no race` check compares each concurrent run with them.
@@ -38,6 +38,8 @@ pub(crate) struct SerialResults {
     /// The name of a process that keeps taking steps forever when it runs after all others have
     /// finished. That order has no outcome to compare with, so the check cannot pass.
     pub(crate) looping: Option<Arc<str>>,
+    /// A serial order, with or without clock jumps, whose outcome `oracle` may lack.
+    pub(crate) missing_order: Option<MissingOrder>,
     /// A more lenient copy of `oracle` that ignores values derived from the clock. It is used for
     /// runs in which the clock has jumped ahead, as when a process is paused, and is created for
     /// the first such run.
