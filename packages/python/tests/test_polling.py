@@ -209,6 +209,38 @@ def test_a_server_cannot_see_a_race_inside_a_claim(tmp_path, lock, backend, stat
     assert expected in report
 
 
+FINISH_AND_TAKE = """
+import os, psycopg, sys, time
+
+db = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+free = "SELECT id FROM job WHERE until = 0 AND to_tsvector('a') IS NOT NULL LIMIT 1"
+take = "UPDATE job SET until = 1 WHERE id = ({} {}) RETURNING id"
+finish = "WITH done AS (DELETE FROM job WHERE id = %s) " + take.format(free, " ".join(sys.argv[1:]))
+while True:
+    row = db.execute(take.format(free, "FOR UPDATE SKIP LOCKED")).fetchone()
+    while row:
+        os.write(3, f"job {row[0]} handled\\n".encode())
+        row = db.execute(finish, row).fetchone()
+    time.sleep(1)
+"""
+
+
+@pytest.mark.usefixtures("real_server")
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("lock", "status", "expected"),
+    [
+        ("", 3, "a race inside the claim was not checked"),
+        ("FOR UPDATE SKIP LOCKED", 0, "none once"),
+    ],
+)
+def test_a_statement_that_finishes_a_job_can_be_a_second_claim(tmp_path, lock, status, expected):
+    options = "--real-server always --faults none --budget 2000"
+    found, report = check_queue(tmp_path, FINISH_AND_TAKE, options, lock)
+    assert found == status, report
+    assert expected in report
+
+
 @pytest.mark.usefixtures("real_server")
 @pytest.mark.long
 def test_a_check_on_mariadb_begins_with_the_faults_that_it_cannot_inject(tmp_path):

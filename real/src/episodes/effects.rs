@@ -71,6 +71,10 @@ impl Run<'_> {
                 case.database,
             );
         }
+        for commit in &effects.commits {
+            let mut claims = self.options.claims.borrow_mut();
+            claims.record_commit(commit, self.is_producer(commit.process));
+        }
         Ok(effects)
     }
 

@@ -163,8 +163,8 @@ impl Proxy {
         let Ok(mut session) = self.database.connect_observer() else {
             return ClaimRace::Unknown;
         };
-        let Requests { writes, queries } = &claims.candidates;
-        let race = find_claim_race(&mut session, case.database, writes, queries);
+        let Requests { writes, queries } = claims.requests();
+        let race = find_claim_race(&mut session, case.database, &writes, &queries);
         session.close(Duration::from_secs(1));
         match race {
             ClaimRace::Impossible if claims.may_lack_claim(case.has_contract()) => {
