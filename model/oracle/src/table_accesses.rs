@@ -124,6 +124,12 @@ impl<'a> TableAccesses<'a> {
         self.is_opaque = true;
     }
 
+    /// Returns whether the statements that have been added may do more than the analysis can follow, such
+    /// as alter a table.
+    pub fn is_opaque(&self) -> bool {
+        self.is_opaque
+    }
+
     /// Returns whether the statements that have been added may run the routine with this `body`.
     pub fn may_run(&self, body: &str) -> bool {
         self.is_opaque || self.visited.contains(body)

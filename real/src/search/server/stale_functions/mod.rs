@@ -12,6 +12,7 @@
 mod function;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rowlock_model::Dialect;
 use rowlock_model::definition::Definition;
@@ -20,6 +21,7 @@ use rowlock_model::sql_text::{Statement, fold};
 use rowlock_oracle::TableAccesses;
 
 use self::function::{Column, Function};
+use super::accesses::Analysis;
 use super::coverage::read_definitions;
 use crate::halt::Halt;
 use crate::proxy::connection::Running;
@@ -124,20 +126,19 @@ impl StaleFunctions {
 
 impl Listener for StaleFunctions {
     fn on_request(&mut self, run: &mut Execution<'_>, at: usize, request: &Request) {
-        let has_functions = |initial: &InitialCatalog| !initial.functions.is_empty();
         let Some(statement) = &request.statement else {
             return;
         };
-        if !self.initial.as_ref().is_none_or(has_functions)
-            || !may_change_schema(run, &statement.sql)
-        {
+        // The analysis of a search spares most runs from reading the catalog.
+        let is_plain = |analysis: Arc<Analysis>| !analysis.has_unknown_effects(&statement.sql);
+        if self.initial.is_none() && run.database.analysis().is_some_and(is_plain) {
             return;
         }
-        if self.initial.is_none() {
+        let initial = self.initial.get_or_insert_with(|| {
             let read = InitialCatalog::read(run).inspect_err(|_| report_unreadable(run));
-            self.initial = Some(read.unwrap_or_default());
-        }
-        if self.initial.as_ref().is_some_and(has_functions) {
+            read.unwrap_or_default()
+        });
+        if !initial.functions.is_empty() && initial.may_be_changed_by(&statement.sql) {
             self.migrating.insert(at);
         }
     }
@@ -170,14 +171,14 @@ impl InitialCatalog {
             definitions: read_definitions(run, Dialect::Postgres),
         })
     }
-}
 
-/// Returns whether `sql` changes the schema, or has unknown effects, as a function with dynamic SQL does.
-fn may_change_schema(run: &Execution<'_>, sql: &str) -> bool {
-    match run.database.analysis() {
-        Some(analysis) => analysis.has_unknown_effects(sql),
-        None => Statement::batch(sql, Dialect::Postgres)
-            .any(|statement| statement.has_schema_change() || statement.is(0, &["do", "call"])),
+    /// Returns whether `sql` changes the schema, or runs code that may do so.
+    fn may_be_changed_by(&self, sql: &str) -> bool {
+        let mut accesses = TableAccesses::new(Dialect::Postgres, &self.definitions);
+        accesses.add_sql(sql);
+        accesses.is_opaque()
+            || Statement::batch(sql, Dialect::Postgres)
+                .any(|statement| statement.has_schema_change())
     }
 }
 
