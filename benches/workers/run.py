@@ -17,7 +17,7 @@ import tomllib
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
@@ -39,6 +39,9 @@ FAMILIES = {"family": [], "family-seed-2": ["--seed", "2"], "family-seed-3": ["-
 # With --test-name, the JSON includes each counterexample as text. The default of --program-timeout
 # is short enough for a busy machine to reach it.
 OPTIONS = ["--format=json", "--test-name=baseline", "--verbose", "--program-timeout=2min"]
+
+# The name of the file to which a check writes its histories, if they are requested.
+HISTORIES = "histories"
 
 # A check inherits few variables, because any other could change what its programs do.
 INHERITED_VARIABLES = ["HOME", "ROWLOCK_SERVERS"]
@@ -212,6 +215,7 @@ class Output:
     json: str
     errors: str
     html: str
+    histories: str
 
     def objects(self, kind: str) -> list[dict[str, Any]]:
         objects = map(json.loads, self.json.splitlines())
@@ -224,7 +228,7 @@ def execute(command: Command, rowlock: Path, scratch: Path, timeout: float) -> O
     variables |= VARIABLES | command.variables
     variables |= {"PATH": os.pathsep.join(map(str, path)), "TMPDIR": str(scratch / "tmp")}
     (scratch / "tmp").mkdir()
-    files = [scratch / "output", scratch / "errors", scratch / "report.html"]
+    files = [scratch / name for name in ("output", "errors", "report.html", HISTORIES)]
     subcommand, *rest = command.arguments
     with files[0].open("w") as output, files[1].open("w") as errors:
         process = subprocess.Popen(
@@ -279,6 +283,10 @@ def describe_row(row: dict[str, Any]) -> str:
     return "; ".join([*parts, *row.get("notes", {})])
 
 
+def digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:8]
+
+
 def summarize(name: str, output: Output) -> Result:
     if len(output.objects("case")) != 1 or output.code in (2, 4, 5):
         raise Failure(f"exit code {output.code}:\n{output.errors}")
@@ -292,9 +300,11 @@ def summarize(name: str, output: Output) -> Result:
         "steps": counts.get("steps", counts.get("transitions", 0)),
         "cpu": round(output.cpu, 1),
         "notes": len(case.get("notes", [])),
-        "report": hashlib.sha256(text_report(output).encode()).hexdigest()[:8],
+        "report": digest(text_report(output)),
         "table": {row["fault"]: describe_row(row) for row in rows},
     }
+    if output.histories:
+        result["histories"] = digest(output.histories)
     group, _, member = name.partition("/")
     return {"score": score(member, result)} | result if group in FAMILIES else result
 
@@ -321,6 +331,8 @@ def score(name: str, result: Result) -> str:
 def keep_reports(stem: Path, output: Output) -> None:
     stem.parent.mkdir(parents=True, exist_ok=True)
     texts = {"txt": text_report(output), "jsonl": output.json, "html": output.html}
+    if output.histories:
+        texts["histories"] = output.histories
     for extension, text in texts.items():
         Path(f"{stem}.{extension}").write_text(text)
 
@@ -337,6 +349,10 @@ def run(name: str, prepare: Preparation, args: argparse.Namespace) -> Result:
         (scratch / "check").mkdir()
         with PREPARING:
             command = prepare(scratch / "check")
+        if args.histories:
+            subcommand, *rest = command.arguments
+            option = f"--write-histories={scratch / HISTORIES}"
+            command = replace(command, arguments=[subcommand, option, *rest])
         output = execute(command, args.rowlock.absolute(), scratch, args.timeout)
     if args.reports:
         keep_reports(args.reports / name, output)
@@ -386,6 +402,8 @@ def differences(name: str, old: Result, new: Result) -> Iterator[str]:
             yield f"{key}: {old[key]} -> {new[key]}"
     if name in CHECKS["marks"]["nondeterministic"]:
         return
+    if "histories" in old and "histories" in new and old["histories"] != new["histories"]:
+        yield f"histories: {old['histories']} -> {new['histories']}"
     for fault in old["table"] | new["table"]:
         before, after = (result["table"].get(fault, "no row") for result in (old, new))
         if before != after:
@@ -496,6 +514,14 @@ def parse_arguments() -> argparse.Namespace:
         help="kill a check after this time",
     )
     add("--reports", type=Path, metavar="DIRECTORY", help="keep the full reports here")
+    add("--histories", action="store_true", help="also record a digest of all random runs")
+    add(
+        "--baseline",
+        type=Path,
+        default=BASELINE,
+        metavar="FILE",
+        help="compare with this file, which --output has saved",
+    )
     add("--resume", action="store_true", help="omit the checks whose results are already saved")
     add = parser.add_mutually_exclusive_group().add_argument
     add("--output", type=Path, metavar="FILE", help="save each result in this file")
@@ -507,7 +533,7 @@ def parse_arguments() -> argparse.Namespace:
     args = parser.parse_args()
     if args.resume and not args.output:
         parser.error("--resume needs --output or --store")
-    for file in (args.rowlock, args.compare):
+    for file in (args.rowlock, args.compare, args.baseline):
         if file and not file.is_file():
             parser.error(f"{file} is not a file")
     return args
@@ -515,7 +541,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     args = parse_arguments()
-    baseline = load(BASELINE)
+    baseline = load(args.baseline)
     names = select(args, baseline)
     if args.list:
         for name in names:

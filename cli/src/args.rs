@@ -255,6 +255,10 @@ pub(crate) struct CheckOptions {
     /// Run only this series of episodes and no search, for Rowlock's own tests of the episodes
     #[arg(long, hide = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) only_series: Option<u32>,
+    /// Append the plans and histories of the episodes to this file, in order to compare two builds
+    /// of Rowlock
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub(crate) write_histories: Option<PathBuf>,
     /// Try N random orders of the statements instead of all orders. Use this if a complete search
     /// takes too long; it can miss bugs. It uses only the default query plans
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Random search")]

@@ -158,6 +158,7 @@ impl Check {
             live_seed: given_seed,
             budget: args.budget,
             series: args.only_series,
+            write_histories: args.write_histories.clone(),
             allow_programs,
             // These packages ask for a report of every check, and keep only that of a failed test.
             discards_report_of_pass: args.added_html.is_none()

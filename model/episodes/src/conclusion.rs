@@ -126,6 +126,7 @@ pub(crate) fn conclude(
     {
         profile.note_idle_time(micros);
     }
+    profile.transcript.replace(run.judge.transcript);
     let testbed = run.runner.testbed;
     let mut live = tally.counts.clone();
     testbed.add_coverage(&mut live, &statements.sent, &statements.committed);

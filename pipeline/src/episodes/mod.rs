@@ -15,6 +15,7 @@
 //! of a counterexample must therefore get its processes from `Case::with_workers_of`.
 
 mod failing_handler;
+mod histories;
 mod real;
 mod second_thread;
 pub(crate) mod series;
@@ -162,13 +163,17 @@ impl<'a> Episodes<'a> {
         options: &ExploreOptions,
         listener: &'a dyn Listener,
     ) -> Episodes<'a> {
+        let mut profile = WorkerProfile::default();
+        if options.write_histories.is_some() {
+            profile.request_transcripts();
+        }
         Episodes {
             case,
             options: options.clone(),
             listener,
             runner,
             second_thread: OnceCell::new(),
-            profile: WorkerProfile::default(),
+            profile,
             finished: Vec::new(),
         }
     }
@@ -296,6 +301,9 @@ impl<'a> Episodes<'a> {
                 .map_or(0, |live| live.rounds),
             starts: counts.map_or(0, |counts| counts.program_runs),
         });
+        if let Some(path) = &self.options.write_histories {
+            histories::append(path, &mut finished);
+        }
         let profile = std::mem::take(&mut finished.profile);
         if self.profile.has_new_horizon(&profile) {
             // The series that run ahead would repeat that horizon, and so take other steps than on one thread.

@@ -116,6 +116,8 @@ pub struct ExploreOptions {
     /// The only series of episodes to run for workers that never exit, counted from 1, which then gets
     /// the whole budget. Tests of the episodes use this to skip the search.
     pub series: Option<u32>,
+    /// The file to which the plans and histories of the episodes are appended, in order to compare two builds.
+    pub write_histories: Option<std::path::PathBuf>,
     /// The only order in which the programs run, in place of a search. See
     /// [`CheckOptions::read_replay_variable`](crate::run::CheckOptions::read_replay_variable).
     pub saved_order: Option<Arc<SavedOrder>>,

@@ -63,6 +63,8 @@ impl Check {
         };
         options.explore.allow_programs = true;
         options.explore.program_seed = SEED;
+        options.explore.write_histories = std::env::var_os("ROWLOCK_TEST_HISTORIES")
+            .map(|directory| Path::new(&directory).join(std::thread::current().name().unwrap()));
         Check {
             scenario: toml! {
                 title = "workers in memory"
@@ -239,6 +241,12 @@ impl Check {
     /// Saves the order of a violation in this `directory`.
     pub(crate) fn saving_order(mut self, directory: &Path) -> Check {
         self.options.write_schedules = Some(directory.to_owned());
+        self
+    }
+
+    /// Appends the histories of the episodes to the file at `path`.
+    pub(crate) fn writing_histories(mut self, path: &Path) -> Check {
+        self.options.explore.write_histories = Some(path.to_owned());
         self
     }
 

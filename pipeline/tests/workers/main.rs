@@ -12,6 +12,7 @@ mod evidence;
 mod failures;
 mod family;
 mod generated;
+mod histories;
 mod horizons;
 mod names;
 mod plans;

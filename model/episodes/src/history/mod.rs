@@ -8,10 +8,12 @@ mod claims;
 mod doubts;
 mod horizon;
 mod job_rows;
+mod order;
 mod progress;
 mod record;
 mod submission;
 mod summary;
+mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +48,7 @@ impl History {
     }
 
     pub(crate) fn push(&mut self, entry: Entry) {
+        debug_assert_eq!(self.broken_rule(&entry), None, "{entry}");
         self.summary.observe(&entry);
         self.entries.push(entry);
     }

@@ -51,6 +51,8 @@ pub(crate) struct Judge {
     pub(crate) tally: Tally,
     /// The states in which a job has waited through a whole horizon, in this series or an earlier one.
     pub(crate) dormant_states: BTreeSet<JobState>,
+    /// The entries of all runs as text, if that is kept.
+    pub(crate) transcript: Option<String>,
 }
 
 /// What the judge has concluded from the history of the current run.
@@ -182,6 +184,7 @@ impl Judge {
             run: RunState::default(),
             tally,
             dormant_states: BTreeSet::new(),
+            transcript: None,
         }
     }
 
@@ -210,6 +213,9 @@ impl Judge {
 
     /// Appends an entry to the history.
     pub(crate) fn record(&mut self, entry: Entry) {
+        if let Some(transcript) = &mut self.transcript {
+            *transcript += &format!("{entry}\n");
+        }
         self.history.push(entry);
         let (entry, summary) = self.history.latest();
         self.run.observe(entry, summary, &mut self.tally);

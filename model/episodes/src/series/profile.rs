@@ -69,6 +69,8 @@ pub struct WorkerProfile {
     dormant_states: RefCell<BTreeSet<JobState>>,
     /// See [`missing_horizon_steps`](Self::missing_horizon_steps).
     missing_horizon_steps: Cell<Option<u64>>,
+    /// See [`take_transcript`](Self::take_transcript).
+    pub(crate) transcript: RefCell<Option<String>>,
 }
 
 /// The part of a sweep that no series has run yet.
@@ -87,6 +89,17 @@ pub struct Remainder {
 }
 
 impl WorkerProfile {
+    /// Lets each series that gets a copy of this profile leave a [transcript](Self::take_transcript) in that copy.
+    pub fn request_transcripts(&mut self) {
+        *self.transcript.get_mut() = Some(String::new());
+    }
+
+    /// Removes and returns the plans and histories of all runs of a series, with one line for each entry, if they were
+    /// [requested](Self::request_transcripts). They include the controls and the runs that shrink a counterexample.
+    pub fn take_transcript(&mut self) -> Option<String> {
+        self.transcript.take()
+    }
+
     /// Returns what remains of the sweep of `kind`, or `None` if that has not begun.
     pub fn remainder(&self, kind: FaultKind) -> Option<Remainder> {
         let sweeps = self.sweeps.borrow();

@@ -160,6 +160,7 @@ impl<'a> SeriesRun<'a> {
         progress: &'a mut OnProgress<'a>,
     ) -> SeriesRun<'a> {
         judge.dormant_states = profile.dormant_states();
+        judge.transcript = profile.transcript.take();
         let sampler = Sampler::new(series.seed, series.number.into());
         SeriesRun {
             series,
