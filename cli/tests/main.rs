@@ -11,6 +11,8 @@ mod confinement;
 mod confirm;
 #[cfg(target_os = "linux")]
 mod debugging;
+#[cfg(target_os = "linux")]
+mod events;
 mod fixes;
 mod formats;
 mod guarantees;

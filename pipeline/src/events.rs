@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use regex::Regex;
+use regex::{Regex, RegexSet};
 use rowlock_model::Property;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::fault::FaultTable;
@@ -18,6 +18,7 @@ use rowlock_reports::layout::truncate;
 use rowlock_scenarios::monitor::EventMonitor;
 use rowlock_scenarios::report::{Report, events_of_report};
 use rowlock_scenarios::scenario::{Enqueue, EventTest, Test};
+use rowlock_scenarios::unclear_lines::{UnclearLine, UnclearLines};
 use rowlock_scenarios::{Case, Scenario};
 
 use crate::simulation::attempt::Attempt;
@@ -29,6 +30,9 @@ const SHOWN_WIDTH_MAX: usize = 80;
 
 /// The length from which a word with a digit may be a secret, such as a token, and is not shown.
 const TOKEN_LENGTH_MIN: usize = 20;
+
+/// The number of [parts](UnclearLine::parts) in which one event is expected to arrive at most.
+const EVENT_PARTS_MAX: usize = 64;
 
 /// Corrects the result of a whole check of `case`, if the events of its programs do not fit the patterns.
 pub(crate) fn review(scenario: &Scenario, case: &Case, attempt: &mut Attempt) {
@@ -91,7 +95,9 @@ pub(crate) fn reject_misread_lines(case: &Case, attempt: &mut Attempt) -> bool {
     };
     let matches = Matches::new(case, &found.counts.reported);
     let patterns = Vec::from_iter(patterns(case).map(|(_, pattern)| pattern));
-    let Some(leftover) = misread_line(&patterns, &matches.other_lines) else {
+    let records = case.processes.iter().filter_map(|it| it.unclear_lines());
+    let unclear = BTreeSet::from_iter(records.flat_map(UnclearLines::to_set));
+    let Some(leftover) = misread_line(&patterns, &matches.other_lines, &unclear) else {
         return false;
     };
     withdraw(case, attempt, leftover);
@@ -238,13 +244,18 @@ fn properties_of(case: &Case, report: &Report) -> Vec<(usize, Option<u32>)> {
     }))
 }
 
-/// Returns a leftover for the first of `lines`, which match none of the `patterns`, that was meant for one of them.
-fn misread_line(patterns: &[&str], lines: &[&str]) -> Option<Leftover> {
+/// Returns a leftover for the first line that was meant for one of the `patterns`. `lines` are those that match no
+/// pattern.
+fn misread_line(
+    patterns: &[&str],
+    lines: &[&str],
+    unclear: &BTreeSet<UnclearLine>,
+) -> Option<Leftover> {
     // A pattern of wildcards alone would fit the parts of any line.
     let is_wildcard = |word: &str| word == "*" || word == JOB_PLACEHOLDER;
     let mut patterns = patterns.to_vec();
     patterns.retain(|pattern| !pattern.split_whitespace().all(is_wildcard));
-    if patterns.is_empty() || lines.is_empty() {
+    if patterns.is_empty() || (lines.is_empty() && unclear.is_empty()) {
         return None;
     }
     let find = |expression: &str| {
@@ -252,9 +263,19 @@ fn misread_line(patterns: &[&str], lines: &[&str]) -> Option<Leftover> {
         let line = lines.iter().find(|line| expression.is_match(line))?;
         Some(shown(line))
     };
-    if let Some(line) = find(&joined_events(&patterns)) {
-        let reason =
-            format!("the line `{line}` consists of several events, so no property saw them");
+    let any = Vec::from_iter(patterns.iter().copied().map(expression_of)).join("|");
+    let reason = match find(&format!(r"^(?:{any})(?:\s*(?:{any}))+$")) {
+        Some(line) => Some(format!(
+            "the line `{line}` consists of several events, so no property saw them"
+        )),
+        None => joined_line(&patterns, unclear).map(|line| {
+            let line = shown(&line);
+            format!(
+                "the line `{line}` may consist of several events, so a property may have missed one"
+            )
+        }),
+    };
+    if let Some(reason) = reason {
         let advice = "end each event with a line break";
         return Some(Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(advice));
     }
@@ -277,31 +298,29 @@ fn expression_of(pattern: &str) -> String {
     Vec::from_iter(words).join(r"\s+")
 }
 
-/// Returns the regular expression for a line of several events. Either each of them matches one of the `patterns`, or
-/// one does and runs into another event, as in `job 3 startedjob 3 handled`. That other event must have several words,
-/// since `subjob 3 handled` is an event of its own.
-fn joined_events(patterns: &[&str]) -> String {
-    let any = Vec::from_iter(patterns.iter().copied().map(expression_of)).join("|");
-    let mut forms = vec![format!(r"^(?:{any})(?:\s*(?:{any}))+$")];
-    for pattern in patterns {
-        let words = Vec::from_iter(pattern.split_whitespace());
-        let event = expression_of(pattern);
-        // A wildcard does not show where an event begins or ends.
-        if let [first, .., last] = words[..] {
-            let mut edges = Vec::new();
-            if first != "*" && !first.starts_with(JOB_PLACEHOLDER) {
-                edges.push(format!(r"\s\S*[[:alnum:]]{event}$"));
-            }
-            if last != "*" {
-                edges.push(format!(r"^{event}[[:alpha:]]\S*\s"));
-            }
-            if edges.len() == 2 {
-                edges.push(format!(r"\s\S*[[:alnum:]]{event}[[:alpha:]]\S*\s"));
-            }
-            forms.extend(edges);
-        }
+/// Returns the text of the first of `lines` in which an event that matches one of the `patterns` may be joined to
+/// another. The match must be what some writes have written, unless the line lacks its line break: a program can also
+/// join its events in a buffer.
+fn joined_line(patterns: &[&str], lines: &BTreeSet<UnclearLine>) -> Option<String> {
+    if lines.is_empty() {
+        return None;
     }
-    forms.join("|")
+    let expressions = Vec::from_iter(patterns.iter().copied().map(expression_of));
+    let whole = RegexSet::new(expressions.iter().map(|it| format!("^{it}$"))).ok()?;
+    let anywhere = RegexSet::new(&expressions).ok()?;
+    lines.iter().find_map(|line| {
+        let text = line.parts.concat();
+        let seen = whole.matches(&text);
+        let hides_event = |parts: &[String]| {
+            let matched = whole.matches(&parts.concat());
+            matched.iter().any(|pattern| !seen.matched(pattern))
+        };
+        let lengths = 1..line.parts.len().min(EVENT_PARTS_MAX + 1);
+        let mut runs = lengths.flat_map(|length| line.parts.windows(length));
+        let is_joined = runs.any(hides_event)
+            || (!line.has_break && !seen.matched_any() && anywhere.is_match(&text));
+        is_joined.then_some(text)
+    })
 }
 
 /// Returns an event as a message quotes it.
@@ -317,8 +336,15 @@ fn shown(event: &str) -> String {
 mod tests {
     use super::*;
 
-    fn reason(pattern: &str, line: &str) -> Option<String> {
-        Some(misread_line(&[pattern], &[line])?.reason()?.to_string())
+    /// In `written`, a bar separates two writes, and a final tilde stands for a missing line break.
+    fn reason(pattern: &str, written: &str) -> Option<String> {
+        let line = UnclearLine {
+            parts: Vec::from_iter(written.trim_end_matches('~').split('|').map(String::from)),
+            has_break: !written.ends_with('~'),
+        };
+        let text = line.parts.concat();
+        let leftover = misread_line(&[pattern], &[&text], &BTreeSet::from([line]))?;
+        Some(leftover.reason()?.to_string())
     }
 
     #[test]
@@ -326,10 +352,14 @@ mod tests {
         for (pattern, line) in [
             ("job {n} handled", "job 3 handledjob 4 handled"),
             ("job {n} handled", "job 3 handled job 4 handled"),
-            ("job * lost", "job a startedjob a lost"),
-            ("job * lost", "job a lostall is done"),
-            ("job * lost", "job a startedjob a lostall is done"),
-            ("handled {n}", "handled 3started 4"),
+            ("job * lost", "job a started|job a lost"),
+            ("job * lost", "job a lost|all is done"),
+            ("job * lost", "job a started|job a lost|all is done"),
+            ("job * lost", "started|job 3 lost"),
+            ("job * lost", "startedjob 3 lost~"),
+            ("job * lost", "job 3 lostdone~"),
+            ("handled {n}", "handled 3|started 4"),
+            ("lost:{n}", "started|lost:|3"),
             ("done:{n}", "done:3done:4done:5"),
             ("* sent", "a sentb sent"),
             ("oversold", "oversoldoversold"),
@@ -357,6 +387,12 @@ mod tests {
             ("locked *", "unlocked 3"),
             ("error", "there are no errors"),
             ("*", "two words"),
+            ("took {n}", "took 12ms in all"),
+            ("acked {n}", "worker 1 nacked 2"),
+            ("job {n} handled", "job 3 started~"),
+            ("job {n} handled", "job 3 handled~"),
+            ("handled {n}", "handled 1|2"),
+            ("job * lost", "sub|job 3 found"),
         ] {
             assert_eq!(reason(pattern, line), None, "{line}");
         }

@@ -19,6 +19,7 @@ pub mod script;
 pub mod setup;
 pub mod source;
 pub mod spec;
+pub mod unclear_lines;
 pub mod versions;
 
 pub use scenario::{Case, Scenario};

@@ -67,6 +67,17 @@ def test_a_pragma_sees_a_write_to_a_table_that_its_connection_has_not_used(rowlo
     rowlock.never_reports("unchanged", "changed").assert_violated("unchanged")
 
 
+def test_a_pause_between_the_writes_of_an_event_does_not_end_it(rowlock):
+    def worker(_url):
+        sqlite3.connect(os.environ["DATABASE_PATH"]).execute("SELECT * FROM job").fetchall()
+        with open(os.environ["ROWLOCK_EVENT_FILE"], "ab", buffering=0) as events:
+            for part in [b"job ", b"1", b" lost", b"\n"]:
+                events.write(part)
+
+    rowlock.on("sqlite").setup(SCHEMA).process(worker)
+    rowlock.never_reports("no loss", "job * lost").assert_violated("no loss")
+
+
 def test_transactions_in_exclusive_mode_without_a_journal_do_not_pass(rowlock):
     def worker(_url):
         db = sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)

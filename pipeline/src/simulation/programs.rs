@@ -231,6 +231,7 @@ pub(crate) fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<It
                 program: Program::from(&external.launch)
                     .replaced_by(options.in_memory.clone())
                     .serving(&external.requests)
+                    .noting_unclear_lines(group[0].unclear_lines())
                     .using(&external.services),
                 may_fail: external.may_fail,
                 may_lose_sessions: case.bounds.kills > 0 || case.bounds.drops > 0,

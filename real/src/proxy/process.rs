@@ -285,6 +285,7 @@ impl Execution<'_> {
                     program = program
                         .for_process(Arc::clone(&label))
                         .serving(&external.requests)
+                        .noting_unclear_lines(process.unclear_lines())
                         .using(&external.services)
                         .with_idle_signal()
                         .speaking(self.database.dbms.info().protocol);

@@ -265,6 +265,7 @@ impl ProgramScenario {
             supervision: self.supervision,
             services: self.services.clone(),
             requests: Vec::new(),
+            unclear_lines: Default::default(),
         };
         let group = http::Group {
             name: self.process.as_str().into(),

@@ -13,6 +13,7 @@ use rowlock_model::redact;
 use super::Services;
 use super::reader::{Reader, Table};
 use crate::source::Text;
+use crate::unclear_lines::UnclearLines;
 
 /// An unmodified program that runs as a process of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub struct External {
     pub services: Services,
     /// The concurrent requests to send to it, if it is an HTTP server.
     pub requests: Vec<Request>,
+    /// The lines that it has reported so far, and that may consist of several events.
+    pub unclear_lines: UnclearLines,
 }
 
 /// A way to start an external program.
@@ -120,6 +123,7 @@ pub(super) fn external(table: &mut Table<'_>, reader: &mut Reader) -> Option<Ext
         launch: launch?,
         may_fail: may_fail.unwrap_or(false),
         requests: Vec::new(),
+        unclear_lines: UnclearLines::default(),
     })
 }
 

@@ -29,6 +29,7 @@ use std::time::Duration;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::plan::PlanMode;
+use rowlock_model::program::REPORT_STEP;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
@@ -40,6 +41,7 @@ use crate::expr::{Expr, Layout};
 use crate::pinned::Pinned;
 use crate::setup::Setup;
 use crate::source::{FileError, Problem, Source, Text};
+use crate::unclear_lines::UnclearLines;
 use crate::versions::default_versions;
 
 pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
@@ -349,6 +351,16 @@ impl Process {
     /// Returns whether the process is an external program, as opposed to a script or an actor.
     pub fn is_program(&self) -> bool {
         matches!(self.body, Body::External(_))
+    }
+
+    /// Returns the record of the program's unclear lines, if a property depends on what it reports.
+    pub fn unclear_lines(&self) -> Option<&UnclearLines> {
+        let Body::External(external) = &self.body else {
+            return None;
+        };
+        let mut steps = self.events.iter().flat_map(|event| event.steps.iter());
+        let is_needed = steps.any(|step| **step == *REPORT_STEP);
+        is_needed.then_some(&external.unclear_lines)
     }
 
     /// Returns the steps of the process, which are empty for an actor or an external program.

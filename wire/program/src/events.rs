@@ -2,7 +2,11 @@
 //!
 //! Unlike a file, a pipe needs no disk space and cannot be truncated, so no event is lost. It has a
 //! path, by which a descendant that has not inherited the descriptor can open it.
+//!
+//! A pipe does not show where a write ends. The supervisor sees that, so its record of the writes tells which
+//! lines are [unclear](rowlock_scenarios::unclear_lines).
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -13,6 +17,7 @@ use std::sync::Arc;
 
 use nix::libc::O_NONBLOCK;
 use nix::sys::stat::Mode;
+use rowlock_scenarios::unclear_lines::{UnclearLine, UnclearLines};
 use rustix::event::{PollFd, PollFlags};
 use tempfile::TempDir;
 
@@ -30,10 +35,6 @@ pub(crate) const DESCRIPTOR: (&str, i32) = ("ROWLOCK_EVENT_FD", 3);
 /// The maximum number of bytes of events that a program may write to the pipe in one run.
 pub(crate) const TOTAL_BYTES_MAX: usize = 1 << 20;
 
-/// The start of a line that is not an event. Rowlock's [script for Python](crate::python) writes one
-/// for each connection that is open at the program's exit, and ends it with the connection's local port.
-const OPEN_AT_EXIT: &[u8] = b"\0open at exit ";
-
 /// A clone has the events so far, and reads from the same pipe.
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
@@ -46,6 +47,9 @@ pub(crate) struct Events {
     /// bytes that `take` has already consumed.
     bytes: Vec<u8>,
     taken: usize,
+    /// The data of the writes that `take` has yet to consume, as far as they are known, divided at line breaks.
+    writes: VecDeque<Vec<u8>>,
+    pub(crate) unclear_lines: Option<UnclearLines>,
 }
 
 impl Events {
@@ -79,6 +83,8 @@ impl Events {
             _directory: directory.map(Arc::new),
             bytes: Vec::new(),
             taken: 0,
+            writes: VecDeque::new(),
+            unclear_lines: None,
         })
     }
 
@@ -113,6 +119,16 @@ impl Events {
         read_available(&*self.reader, &mut Vec::new());
     }
 
+    /// Records the data of further writes to the pipe.
+    pub(crate) fn note_writes(&mut self, writes: &[Vec<u8>]) {
+        let lines = writes.iter().flat_map(|data| lines_of(data));
+        self.writes.extend(lines.map(<[u8]>::to_vec));
+    }
+
+    pub(crate) fn has_new_bytes(&self) -> bool {
+        self.taken < self.bytes.len()
+    }
+
     /// Returns whether the bytes that [`take`](Self::take) has yet to consume end in the middle of a line.
     pub(crate) fn has_unfinished_line(&self) -> bool {
         self.bytes[self.taken..]
@@ -129,26 +145,52 @@ impl Events {
             new = &new[..last_break.map_or(0, |at| at + 1)];
         }
         self.taken += new.len();
-        new.split(|byte| *byte == b'\n')
-            .filter(|line| !line.starts_with(OPEN_AT_EXIT))
-            .map(|line| {
-                String::from_utf8_lossy(line)
-                    .replace('\u{feff}', "")
-                    .trim()
-                    .to_owned()
-            })
-            .filter(|line| !line.is_empty())
-            .collect()
+        let mut events = Vec::new();
+        for line in lines_of(new) {
+            if let Some(unclear_lines) = &self.unclear_lines {
+                unclear_lines.note(UnclearLine {
+                    parts: parts_of(line, &mut self.writes),
+                    has_break: line.ends_with(b"\n"),
+                });
+            }
+            events.push(text_of(line));
+        }
+        events.retain(|event| !event.is_empty());
+        events
     }
+}
 
-    /// Returns the local ports of the connections that have been reported as open at the program's exit.
-    pub(crate) fn ports_open_at_exit(&self) -> impl Iterator<Item = u16> {
-        let lines = self.bytes.split(|byte| *byte == b'\n');
-        lines.filter_map(|line| {
-            let port = line.strip_prefix(OPEN_AT_EXIT)?;
-            str::from_utf8(port).ok()?.parse().ok()
-        })
+fn lines_of(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.split_inclusive(|byte| *byte == b'\n')
+}
+
+fn text_of(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
+    text.trim().to_owned()
+}
+
+/// Returns the [parts](UnclearLine::parts) of a line, and removes its writes from the front of `writes`. A write that
+/// does not fit is skipped, because the supervisor also sees attempts that fail or are repeated.
+fn parts_of(line: &[u8], writes: &mut VecDeque<Vec<u8>>) -> Vec<String> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut end = 0;
+    while end < line.len()
+        && let Some(write) = writes.pop_front()
+    {
+        if !line[end..].starts_with(&write) {
+            continue;
+        }
+        end += write.len();
+        let neighbors = line.get(end - 1..=end);
+        if neighbors.is_some_and(|bytes| !bytes.iter().any(u8::is_ascii_whitespace)) {
+            parts.push(text_of(&line[start..end]));
+            start = end;
+        }
     }
+    parts.push(text_of(&line[start..]));
+    parts.retain(|part| !part.is_empty());
+    parts
 }
 
 #[cfg(test)]
@@ -165,5 +207,23 @@ mod tests {
         assert!(events.take(false).is_empty());
         assert_eq!(events.take(true), ["job 2 handled"]);
         assert!(!events.has_unfinished_line());
+    }
+
+    #[test]
+    fn a_line_is_unclear_if_its_writes_touch_or_it_lacks_a_break() {
+        let unclear_lines = UnclearLines::default();
+        let mut events = Events::create(None).unwrap();
+        events.unclear_lines = Some(unclear_lines.clone());
+        let writes = "subjob 1 lost\n|job| |2 lost|\n|started|job 3| lost\nlast".split('|');
+        let writes = Vec::from_iter(writes.map(Vec::from));
+        events.bytes = writes.concat();
+        events.note_writes(&[Vec::from("a write that failed\n")]);
+        events.note_writes(&writes);
+        let lines = ["subjob 1 lost", "job 2 lost", "startedjob 3 lost", "last"];
+        assert_eq!(events.take(true), lines);
+        let found = unclear_lines.to_set().into_iter();
+        let found = Vec::from_iter(found.map(|line| (line.parts.join("|"), line.has_break)));
+        let expected = [("last", false), ("started|job 3 lost", true)];
+        assert_eq!(found, expected.map(|(text, end)| (text.to_owned(), end)));
     }
 }

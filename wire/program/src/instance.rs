@@ -138,6 +138,7 @@ impl Instance {
             stack_logging,
             has_idle_signal,
             watches_events,
+            unclear_lines,
             is_server_down,
             sqlite,
             in_memory: _,
@@ -210,13 +211,15 @@ impl Instance {
             sqlite: sqlite.clone(),
             is_server_down: *is_server_down,
             watches_events: *watches_events,
+            records_event_writes: unclear_lines.is_some(),
             may_freeze: matches!(origin, Origin::Candidate(_)),
             records_go_stacks: environment.is_some() || stack_logger.is_some(),
             watches_interpreters: http.is_none(),
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
-        let process = Process::start(kind, addresses, config, view, &variables)?;
+        let mut process = Process::start(kind, addresses, config, view, &variables)?;
+        process.events.unclear_lines.clone_from(unclear_lines);
         Ok(Instance {
             stack_logger,
             idle_signal,
@@ -465,11 +468,8 @@ impl Instance {
         // A thread that Rowlock has stopped before a write may be in the middle of a line.
         let is_stopped = !self.has_exited
             && self.process.events.has_unfinished_line()
-            && self
-                .supervisor()
-                .and_then(Supervisor::stopped_event)
-                .is_some();
-        self.process.events.take(!is_stopped)
+            && self.supervisor().is_some_and(Supervisor::holds_event_write);
+        self.process.take_events(!is_stopped)
     }
 
     /// Returns what has happened, waiting up to `timeout` for the first activity.

@@ -69,6 +69,7 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::{Request, Response};
 use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_scenarios::scenario::{Launch, Services};
+use rowlock_scenarios::unclear_lines::UnclearLines;
 use rustix::io::Errno;
 
 use crate::driver::Driven;
@@ -121,6 +122,7 @@ pub struct Program {
     /// down. See [`Program::with_idle_signal`].
     has_idle_signal: bool,
     watches_events: bool,
+    unclear_lines: Option<UnclearLines>,
     is_server_down: bool,
     /// The SQLite file that is the program's database, if any, and the index of this program among
     /// those that share the file.
@@ -315,6 +317,7 @@ impl Program {
             stack_logging: StackLogging::Off,
             has_idle_signal: false,
             watches_events: false,
+            unclear_lines: None,
             is_server_down: false,
             sqlite: None,
             in_memory: None,
@@ -344,6 +347,14 @@ impl Program {
     #[must_use]
     pub fn with_watched_events(mut self, is_watched: bool) -> Program {
         self.watches_events = is_watched;
+        self
+    }
+
+    /// Records in `lines` each reported line that may consist of several events. A supervisor then has to see
+    /// each write of the program.
+    #[must_use]
+    pub fn noting_unclear_lines(mut self, lines: Option<&UnclearLines>) -> Program {
+        self.unclear_lines = lines.cloned();
         self
     }
 

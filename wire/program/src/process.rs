@@ -239,6 +239,21 @@ impl Process {
         Ok(copy)
     }
 
+    /// Passes the writes that the supervisor has seen to the reader of events.
+    pub(crate) fn collect_event_writes(&mut self) {
+        if let Some(writes) = self.supervisor().map(Supervisor::take_event_writes) {
+            self.events.note_writes(&writes);
+        }
+    }
+
+    /// Returns the new events, as [`Events::take`] does.
+    pub(crate) fn take_events(&mut self, is_waiting: bool) -> Vec<String> {
+        if self.events.has_new_bytes() {
+            self.collect_event_writes();
+        }
+        self.events.take(is_waiting)
+    }
+
     pub(crate) fn supervisor(&self) -> Option<&Supervisor> {
         match &self.leader {
             Leader::Traced(supervisor) => Some(supervisor),

@@ -84,6 +84,9 @@ pub struct Config {
     /// Whether the supervisor sees the program's writes to `event_pipe`, which [`Supervisor::stop_at_events`]
     /// needs. This has no effect without `environment`.
     pub watches_events: bool,
+    /// Whether to record the writes to `event_pipe`, for [`Supervisor::take_event_writes`]. This has no effect
+    /// unless another setting needs a supervisor.
+    pub records_event_writes: bool,
     /// Whether the program is to stop for good just before it creates its first TCP socket, and to
     /// serve as a *template* for [`Supervisor::copy`]. A program that cannot be copied, for example
     /// because it has a second thread, continues as usual. This needs `environment` and `view`.

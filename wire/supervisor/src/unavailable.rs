@@ -197,6 +197,14 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn take_event_writes(&self) -> Vec<Vec<u8>> {
+        match self.0 {}
+    }
+
+    pub fn holds_event_write(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn pass_event(&self) {
         match self.0 {}
     }

@@ -85,6 +85,7 @@ impl RaceSpec {
                     supervision: Supervision::default(),
                     services: options.services.clone(),
                     requests: vec![request],
+                    unclear_lines: Default::default(),
                 }),
                 events: Arc::from([]),
             });

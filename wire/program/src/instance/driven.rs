@@ -66,7 +66,7 @@ impl Instance {
             self.advance()?;
         }
         Ok(Reaction {
-            events: self.process.events.take(is_waiting),
+            events: self.process.take_events(is_waiting),
             ..self.take_traffic()
         })
     }

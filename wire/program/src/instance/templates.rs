@@ -263,6 +263,7 @@ impl Instance {
         // Each copy begins with what the template has printed and reported.
         self.process.output.read();
         self.process.events.read()?;
+        self.process.collect_event_writes();
         self.idle_signal.as_mut().map_or(Ok(()), IdleSignal::hide)?;
         let environment = candidate.environment;
         let values = (environment, candidate.program.process_name.clone());

@@ -7,6 +7,8 @@
 //! while an episode aims a fault at a handler. A later step *releases* the thread: it lets the
 //! write proceed, makes the write fail, or kills the process if that is a child of the worker. A
 //! pause before the release falls inside the handler.
+//!
+//! The module also records the data of each write, because the pipe does not show where a write ends.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,6 +23,7 @@ use nix::unistd::Pid;
 
 use super::redirect::{add_filter, map_scratch};
 use super::tracer::{Answer, Call, OnExit, State};
+use super::{Supervisor, lock};
 use crate::{EventWrite, sys};
 
 /// The system calls with which a program writes to a pipe or a socket.
@@ -59,6 +62,31 @@ pub(super) struct Events {
     /// The write of each stopped thread, and the decision about it once there is one.
     stops: BTreeMap<Pid, (EventWrite, Option<Decision>)>,
     failure: Option<Failure>,
+    /// The result of the next [`Supervisor::take_event_writes`].
+    writes: Vec<Vec<u8>>,
+    /// The thread whose latest intercepted call is one of the recorded writes.
+    writer: Option<Pid>,
+}
+
+impl Supervisor {
+    /// Returns the data of each write to the event pipe since the last call, if those are
+    /// [recorded](crate::Config::records_event_writes). A long write is cut off, and one that the kernel or the
+    /// supervisor makes the program repeat can appear twice.
+    pub fn take_event_writes(&self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut lock(&self.state).events.writes)
+    }
+
+    /// Returns whether a thread of the idle program is about to write to the event pipe, and waits only because
+    /// it has been [stopped](Self::stopped_event) or the scheduler for SQLite has paused it.
+    pub fn holds_event_write(&self) -> bool {
+        let state = lock(&self.state);
+        let is_paused = |writer: Pid| {
+            let files = state.config.sqlite.iter();
+            let mut stops = files.flat_map(|(file, program)| file.scheduler().stops(*program));
+            stops.any(|stop| stop.thread_id == writer.as_raw())
+        };
+        state.events.first_stop().is_some() || state.events.writer.is_some_and(is_paused)
+    }
 }
 
 impl Events {
@@ -82,18 +110,18 @@ impl Events {
 }
 
 /// Returns the first line in `bytes` that is not blank, and whether its write [can fail](EventWrite::can_fail).
-/// A line that begins with a null byte is a message from Rowlock's own code in the program, and is no event.
 fn first_line(bytes: &[u8]) -> Option<(Arc<str>, bool)> {
     let text = String::from_utf8_lossy(bytes);
     let line = text.lines().find(|line| !line.trim().is_empty())?;
-    (!line.starts_with('\0')).then(|| (line.trim().into(), !line.ends_with('\x0c')))
+    Some((line.trim().into(), !line.ends_with('\x0c')))
 }
 
-/// Reads the beginning of the data of a `write`, or of the first buffer of a `writev`.
-fn written_bytes(call: &Call) -> nix::Result<Vec<u8>> {
+/// Reads the beginning of the data of a `write`, or of the buffer of a `writev` with this `index`.
+fn written_bytes(call: &Call, index: u64) -> nix::Result<Vec<u8>> {
     let memory = call.memory();
     let [_, mut address, mut length, ..] = call.args;
     if call.number == libc::SYS_writev {
+        address = address.wrapping_add(index * size_of::<libc::iovec>() as u64);
         length = memory.read_word(address.wrapping_add(8))?;
         address = memory.read_word(address)?;
     }
@@ -114,9 +142,10 @@ impl State {
     /// The filter for writes is added at the program's first intercepted call. It cannot be a part of the initial
     /// filter, because a child reports a failed `exec` with a write before it is supervised.
     pub(super) fn watch_events(&mut self, call: &Call) -> nix::Result<Option<Answer>> {
-        if !self.config.watches_events {
+        if !self.config.watches_events && !self.config.records_event_writes {
             return Ok(None);
         }
+        self.events.writer.take_if(|tid| *tid == call.tid);
         let process = self.thread(call.tid).process;
         if !self.events.has_filter {
             let Some(scratch) = self.thread(call.tid).scratch else {
@@ -130,11 +159,34 @@ impl State {
                 |it: &mut Failure| it.process == process && it.descriptor == call.args[0];
             self.events.failure.take_if(is_closed);
         }
-        if WRITES.contains(&call.number) {
-            self.answer_write(call, process)
-        } else {
-            Ok(None)
+        if !WRITES.contains(&call.number) {
+            return Ok(None);
         }
+        if self.config.watches_events
+            && let Some(answer) = self.answer_write(call, process)?
+        {
+            return Ok(Some(answer));
+        }
+        if self.config.records_event_writes {
+            self.record_write(call);
+        }
+        Ok(None)
+    }
+
+    fn record_write(&mut self, call: &Call) {
+        // The messages of a database protocol have null bytes, and reading them costs less than identifying the file.
+        let is_text = |bytes: Vec<u8>| !bytes.contains(&0);
+        if !written_bytes(call, 0).is_ok_and(is_text) || !self.writes_event(call) {
+            return;
+        }
+        let count = if call.number == libc::SYS_writev {
+            call.args[2].min(libc::UIO_MAXIOV as u64)
+        } else {
+            1
+        };
+        let buffers = (0..count).map_while(|index| written_bytes(call, index).ok());
+        self.events.writes.extend(buffers);
+        self.events.writer = Some(call.tid);
     }
 
     fn answer_write(&mut self, call: &Call, process: Pid) -> nix::Result<Option<Answer>> {
@@ -148,7 +200,7 @@ impl State {
         if !matters || !self.writes_event(call) {
             return Ok(None);
         }
-        let Some((line, can_fail)) = first_line(&written_bytes(call)?) else {
+        let Some((line, can_fail)) = first_line(&written_bytes(call, 0)?) else {
             return Ok(None);
         };
         self.usage.has_child_event |= is_in_child;
@@ -229,6 +281,5 @@ mod tests {
         assert_eq!(first_line(b"\n first \nsecond\n"), named("first", true));
         assert_eq!(first_line(b"sent\x0c\n"), named("sent", false));
         assert_eq!(first_line(b"\n"), None);
-        assert_eq!(first_line(b"\0open at exit 5432\n"), None);
     }
 }
