@@ -22,7 +22,7 @@ use super::layout::{is_foreign, is_writable};
 use super::listeners::{numbered_entries, read};
 use super::tracer::{Answer, Call, OnExit, State, descriptor_link};
 use super::view::{DEVICES, View, descriptor_path};
-use super::{monotonic, overlay, paths};
+use super::{file_times, monotonic, overlay, paths};
 use crate::{FileChange, Target};
 
 /// The flags with which `open` may change a file.
@@ -388,8 +388,8 @@ impl State {
         }
         if change.is_own(&view) {
             change.save_originals(&view);
-            return Ok(if self.is_beside_sqlite_file(&change.path) {
-                Answer::Change(*call, OnExit::EndChange(*call))
+            return Ok(if self.config.sqlite.is_some() {
+                self.await_change(call, &change, &view)
             } else {
                 Answer::Proceed
             });
@@ -423,12 +423,17 @@ impl State {
             // If the copy fails, the program's system call fails too, and that is reported.
             let _ = copy_within(&view, &change.path, &change.path);
         }
+        Ok(self.await_change(call, &change, &view))
+    }
+
+    /// Lets a change proceed, and has [`end_change`](Self::end_change) record its outcome.
+    fn await_change(&mut self, call: &Call, change: &Change, view: &View) -> Answer {
         for path in change.destination.iter().chain([&change.path]) {
             if view.metadata(path, false).is_none() {
                 self.files.absent.insert(path.clone());
             }
         }
-        Ok(Answer::Change(*call, OnExit::EndChange(*call)))
+        Answer::Change(*call, OnExit::EndChange(*call))
     }
 
     /// Returns whether writing to a file has an effect outside the sandbox, which a read-only mount
@@ -462,9 +467,19 @@ impl State {
         {
             result = 0;
         }
+        let is_new = self.files.absent.contains(&change.path);
+        if result >= 0
+            && let Some(event) = file_times::event_of(call, change.flags, is_new)
+        {
+            for path in change.destination.iter().chain([&change.path]) {
+                self.stamp_path(call, path, event);
+            }
+        }
         let file = view.metadata(&change.path, false);
         let visible = view.visible_path(&change.path);
-        if let Some(flags) = change.flags {
+        if change.is_own(&view) && !self.is_beside_sqlite_file(&change.path) {
+            // Only the times of such a file matter.
+        } else if let Some(flags) = change.flags {
             let is_ordinary = file.is_some_and(|file| file.is_file());
             if is_ordinary && !change.path.starts_with("/proc") {
                 if result >= 0 && flags & libc::O_APPEND == 0 {

@@ -17,7 +17,7 @@ use super::paths::LOOKUPS;
 use super::redirect::NAMING_CALLS;
 use super::sleepers::F_SETOWN_EX;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
-use super::{sqlite, template};
+use super::{file_times, sqlite, template};
 use crate::Config;
 
 /// The numbers of the calls at which a program stops. A call with rules must match one of them.
@@ -90,9 +90,7 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
         let commands = LOCK_COMMANDS.into_iter().chain([libc::F_GETLK]);
         let locks = commands.map(|command| rule(1, SeccompCmpOp::Eq, command));
         rules.insert(libc::SYS_fcntl, locks.collect::<Result<_, _>>()?);
-        // Some versions of the C library implement `fstat` as `newfstatat` with `AT_EMPTY_PATH`.
-        let of_descriptor = rule(3, SeccompCmpOp::Eq, libc::AT_EMPTY_PATH)?;
-        rules.insert(libc::SYS_newfstatat, vec![of_descriptor]);
+        rules.extend(file_times::STATS.map(|(number, _)| (number, vec![])));
         rules.insert(
             libc::SYS_mmap,
             vec![rule(3, SeccompCmpOp::Eq, libc::MAP_SHARED)?],

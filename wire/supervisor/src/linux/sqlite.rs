@@ -25,14 +25,14 @@ use crate::sqlite::{
 use crate::sys;
 
 /// The system calls that the supervisor intercepts in a program on SQLite, whatever their
-/// arguments. The seccomp filter also selects `fcntl`, `mmap` and `newfstatat` with certain
-/// arguments.
+/// arguments. The seccomp filter also selects the [`STATS`](super::file_times::STATS), and `fcntl` and
+/// `mmap` with certain arguments.
 pub(super) const CALLS: [i64; 9] = [
     libc::SYS_pread64,
     libc::SYS_write,
     libc::SYS_writev,
     libc::SYS_pwrite64,
-    libc::SYS_fstat,
+    libc::SYS_ftruncate,
     libc::SYS_close,
     libc::SYS_flock,
     libc::SYS_fsync,
@@ -129,7 +129,7 @@ pub(super) fn separate_connection(call: &Call, result: i64) -> i64 {
 impl State {
     /// Returns the SQLite database whose locks Rowlock schedules, and the `Caller` that identifies
     /// the thread `tid` to its scheduler. Returns `None` if there is no such database or thread.
-    fn sqlite_caller(&self, tid: Pid) -> Option<(&ScheduledFile, Caller)> {
+    pub(super) fn sqlite_caller(&self, tid: Pid) -> Option<(&ScheduledFile, Caller)> {
         let (file, program) = self.config.sqlite.as_ref()?;
         let thread = self.threads.get(&tid)?;
         let caller = Caller {
@@ -177,7 +177,11 @@ impl State {
                 file.scheduler().close(caller.process, descriptor);
                 return Ok(None);
             }
-            libc::SYS_newfstatat if call.args[3] as i32 != libc::AT_EMPTY_PATH => return Ok(None),
+            // Some versions of the C library implement `fstat` as `newfstatat` with `AT_EMPTY_PATH`.
+            libc::SYS_newfstatat if call.args[3] as i32 != libc::AT_EMPTY_PATH => {
+                return Ok(self.watch_file_times(call));
+            }
+            libc::SYS_ftruncate if part.is_some() => return Ok(None),
             libc::SYS_fstat | libc::SYS_newfstatat if *part == Some(Part::Database) => {
                 file.scheduler().select(caller, descriptor);
                 return Ok(Some(Answer::Change(*call, OnExit::SeparateConnection)));
@@ -189,6 +193,7 @@ impl State {
                     return Ok(None);
                 }
                 None if self.writes_event(call) => Operation::Effect,
+                None => return Ok(self.watch_file_times(call)),
                 _ => return Ok(None),
             },
             libc::SYS_fcntl | libc::SYS_flock => return self.answer_lock(call, file, caller),
@@ -204,7 +209,7 @@ impl State {
             {
                 Operation::ChangeOtherFile
             }
-            _ => return Ok(None),
+            _ => return Ok(self.watch_file_times(call)),
         };
         apply(file.scheduler().decide(caller, operation), call)
     }
@@ -274,7 +279,7 @@ impl State {
     /// A thread must not be stopped before it changes such a file. Call stacks are recorded only
     /// when a run is repeated to find its source lines, and the repetition must have the same steps
     /// as the original run.
-    fn is_rowlocks_file(&self, path: &Path) -> bool {
+    pub(super) fn is_rowlocks_file(&self, path: &Path) -> bool {
         let mut views = self.config.view.iter();
         views.any(|view| view.owns(path)) && !self.is_beside_sqlite_file(path)
     }

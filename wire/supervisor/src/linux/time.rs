@@ -169,7 +169,7 @@ impl Clock {
         self.wall_ticks.clear();
     }
 
-    fn wall(&self) -> Duration {
+    pub(super) fn wall(&self) -> Duration {
         let real = || {
             SystemTime::now()
                 .duration_since(UNIX_EPOCH)

@@ -21,7 +21,8 @@
 //! # Time
 //!
 //! The time of day is virtual, so that a slow machine expires no lease. It advances by a fixed amount
-//! whenever a thread proceeds, and by a microsecond with each reading.
+//! whenever a thread proceeds, and by a microsecond with each reading. The files that the programs change
+//! get their times from the same clock.
 //!
 //! The caller ends each sleep of a program at once, by advancing only that program's clock. So a
 //! sleep never prevents an order of transactions from being explored. A busy timeout expires if the
@@ -61,7 +62,7 @@ use std::time::Duration;
 pub(crate) use self::connection::IndexHeader;
 pub(crate) use self::locks::{LockRequest, Mode, PENDING_BYTE, Part};
 pub use self::scheduler::LockScheduler;
-pub(crate) use self::scheduler::{Caller, Decision, Operation};
+pub(crate) use self::scheduler::{Caller, Decision, FileEvent, Operation};
 
 /// The SQLite database that the programs of one run share, and whose file locks Rowlock schedules.
 /// Clones of this value share one scheduler.

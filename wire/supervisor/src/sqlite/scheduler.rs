@@ -1,10 +1,13 @@
 //! Answers the lock requests of all programs, and keeps their stopped threads.
 
 mod episodes;
+mod file_times;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+pub(crate) use self::file_times::FileEvent;
+use self::file_times::{FileId, FileTimes};
 use super::connection::{Attempts, Connection, IndexHeader, Role};
 use super::locks::{LockRequest, Mode, PENDING, Part, SHARED, WRITE_LOCKS};
 use super::{Accesses, FileUse, Refusal, Stop, StopLevel, StopPlace, StopRules};
@@ -104,6 +107,8 @@ struct Program {
     /// share and of the program's own sleeps. It grows when a delay is injected, and when the clock
     /// has to catch up with that of another program.
     lead: Duration,
+    /// What is left of the program's [head start](LockScheduler::give_head_start).
+    head_start: Duration,
     /// Whether an [outage](LockScheduler::set_outage) keeps the write lock from the program.
     is_in_outage: bool,
 }
@@ -134,6 +139,8 @@ pub struct LockScheduler {
     /// How far the timestamps that programs have written to the database can be ahead of
     /// `common_time`, because of sleeps and injected delays.
     clock_lead: Duration,
+    /// The virtual times of the other files that the programs have changed.
+    file_times: BTreeMap<FileId, FileTimes>,
     /// The files that the programs have used so far.
     pub file_use: FileUse,
 }
@@ -225,6 +232,20 @@ impl LockScheduler {
         self.common_time + self.clock_lead.max(lead.unwrap_or_default() + elapsed)
     }
 
+    /// Returns whether a program has slept so often without a write that its last sleep stands for
+    /// any number of further polls.
+    pub fn is_polling(&self, program: usize) -> bool {
+        let program = self.programs.get(&program);
+        program.is_some_and(|program| program.yields >= self.rules.sleeps.max(1))
+    }
+
+    /// Puts the clock that one program reads ahead of the others, which never catch up with that difference.
+    /// It shrinks by the time that passes while the program stands still, so the program seems to have
+    /// started later instead.
+    pub fn give_head_start(&mut self, program: usize, length: Duration) {
+        self.programs.entry(program).or_default().head_start = length;
+    }
+
     /// Answers a program's reading of the time of day. Returns `None` in episodes, where the caller sets the
     /// clock of each program.
     pub(crate) fn read_clock(&mut self, caller: Caller) -> Option<Duration> {
@@ -233,7 +254,8 @@ impl LockScheduler {
         }
         self.common_time += Duration::from_micros(1);
         self.accesses.has_read_clock = true;
-        Some(self.common_time + self.lead_of(caller) + caller.now)
+        let lead = self.lead_of(caller) + self.program(caller).head_start;
+        Some(self.common_time + lead + caller.now)
     }
 
     /// Returns how long a program has slept since the last call.
@@ -266,9 +288,19 @@ impl LockScheduler {
         let least = awaited
             .map(|other| other.lead + other.clock)
             .fold(self.clock_lead, Duration::max);
+        let written = self.clock_lead;
         let program = self.program(caller);
+        let missed = written.saturating_sub(program.lead + caller.now);
+        program.head_start = program.head_start.saturating_sub(missed);
         program.lead = program.lead.max(least.saturating_sub(caller.now));
         program.lead
+    }
+
+    /// Keeps the clocks of all programs from being behind that of the caller, which has just written something.
+    fn publish_time(&mut self, caller: Caller) {
+        let lead = self.lead_of(caller) + caller.now;
+        self.accesses.has_synchronized_clocks |= lead >= self.clock_lead + SHORTEST_SLEEP;
+        self.clock_lead = lead;
     }
 
     /// Returns the operations since the last call. All programs must be idle.
@@ -736,9 +768,7 @@ impl LockScheduler {
         }
         if !is_checkpoint && !self.rules.has_episodes {
             self.program(caller).yields = 0;
-            let lead = self.lead_of(caller) + caller.now;
-            self.accesses.has_synchronized_clocks |= lead >= self.clock_lead + SHORTEST_SLEEP;
-            self.clock_lead = lead;
+            self.publish_time(caller);
         }
         Decision::Execute
     }

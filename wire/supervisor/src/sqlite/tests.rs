@@ -223,6 +223,23 @@ fn no_clock_is_behind_that_of_the_last_writer_and_a_delay_moves_all() {
 }
 
 #[test]
+fn a_head_start_takes_the_place_of_the_time_that_a_program_misses() {
+    let mut programs = Programs::new(StopLevel::Transactions);
+    let read = |programs: &mut Programs, at| {
+        let time = programs.scheduler.read_clock(programs.caller(at));
+        time.unwrap().as_secs()
+    };
+    programs
+        .scheduler
+        .give_head_start(0, Duration::from_secs(10));
+    programs.write(0);
+    assert_eq!([0, 1].map(|at| read(&mut programs, at)), [10, 0]);
+    programs.clocks[1] = Duration::from_secs(10);
+    programs.write(1);
+    assert_eq!([0, 1].map(|at| read(&mut programs, at)), [10, 10]);
+}
+
+#[test]
 fn the_last_sleep_of_a_poller_outlasts_the_sleep_of_another_program() {
     let mut programs = Programs::new(StopLevel::Transactions);
     programs.clocks[0] = Duration::from_secs(60);
