@@ -215,6 +215,62 @@ fn a_crash_keeps_its_place_after_an_added_read() {
     assert_reports(&failed.replay(&[], &fixed), 3, &["expected after a fix"]);
 }
 
+/// Requires that a crash and a race are repeated with these options after the program has gained or lost a statement
+/// with the same command, and not after a fix.
+fn assert_keeps_places(crash: &'static [&'static str], race: &'static [&'static str]) {
+    const OTHER: &str = "UPDATE counter SET due = NULL";
+    let writes = "UPDATE counter SET n = 1; UPDATE counter SET n = 2";
+    let atomic = "UPDATE counter SET n = n + 1";
+    let update = "SELECT n FROM counter; UPDATE counter SET n = :last + 1";
+    for (options, bug, added, fix) in [
+        (crash, writes, OTHER, "UPDATE counter SET n = 2"),
+        (race, update, "SELECT count(*) FROM counter", atomic),
+    ] {
+        let longer = format!("{added}; {bug}");
+        let failed = Failed::check(options, bug);
+        assert_reports(&failed.replay(&[], &longer), 1, &["violated"]);
+        let fixed = failed.replay(&[], &format!("{added}; {fix}"));
+        assert_reports(&fixed, 3, &[]);
+        assert!(!fixed.1.contains("not every way"), "{}", fixed.1);
+        let failed = Failed::check(options, &longer);
+        assert_reports(&failed.replay(&[], bug), 1, &["violated"]);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_statement_with_the_same_command_does_not_shift_the_saved_steps() {
+    assert_keeps_places(
+        &[
+            "--count=1",
+            "--faults=crash",
+            "--at-end=SELECT n FROM counter WHERE n = 1",
+        ],
+        &[
+            "--faults=none",
+            "--at-end=SELECT n FROM counter WHERE n <> 2",
+        ],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn a_statement_with_the_same_command_does_not_shift_the_moves_on_a_real_server() {
+    assert_keeps_places(
+        &[
+            "--on=postgres",
+            "--count=1",
+            "--faults=crash",
+            "--at-end=SELECT n FROM counter WHERE n = 1",
+        ],
+        &[
+            "--on=postgres",
+            "--faults=none",
+            "--at-end=SELECT n FROM counter WHERE n <> 2",
+        ],
+    );
+}
+
 #[test]
 fn a_run_is_finished_after_its_saved_steps() {
     let failed = Failed::check(
@@ -244,4 +300,40 @@ fn the_reason_names_another_violated_property() {
         text.contains("the replay violates `") && !text.contains("still fails"),
         "{text}"
     );
+}
+
+/// The actors of the claim library are such processes too, and their statements change with the version of Rowlock.
+#[test]
+fn a_process_that_is_no_program_may_gain_or_lose_a_step() {
+    let directory = directory();
+    let check = |first_steps: &str, order: Option<&str>| {
+        let program = shell_command("UPDATE counter SET n = n + 1");
+        let scenario = format!(
+            "title = 'mixed'
+             databases = ['postgres']
+             setup = 'CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)'
+             never = [{{ name = 'between', sql = 'SELECT n FROM counter WHERE n = 22' }}]
+             [[process]]
+             name = 'steps'
+             step = [{first_steps} {{ sql = 'UPDATE counter SET n = n + 10' }}, {{ sql = 'UPDATE counter SET n = n * 2' }}]
+             [[process]]
+             name = 'program'
+             command = ['sh', '-c', {program:?}]"
+        );
+        fs::write(directory.path().join("mixed.toml"), scenario).unwrap();
+        let output = crate::rowlock_command()
+            .current_dir(directory.path())
+            .envs(order.map(|path| ("ROWLOCK_REPLAY", path)))
+            .args(["check", "--allow-programs", "mixed.toml"])
+            .args(order.is_none().then_some("--write-schedules=out"))
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains("violated: between"), "{text}");
+    };
+    let query = "{ sql = 'SELECT n FROM counter' },";
+    for (then, now) in [("", query), (query, "")] {
+        check(then, None);
+        check(now, Some("out/mixed-postgres-read-committed.schedule"));
+    }
 }

@@ -83,9 +83,13 @@ pub enum Episodes<'a> {
         /// Returns the number of steps with which a counterexample is shrunk, once one has been found.
         shrinking_steps: &'a dyn Fn() -> u64,
     },
-    /// The saved episodes of a counterexample. If the events of that counterexample are given, the episodes are adapted
-    /// to the changes of the programs. The last field receives the description of their run.
-    Saved(&'a SavedEpisodes, Option<&'a [Event]>, &'a mut Replayed),
+    /// The saved episodes of a counterexample. If the events of that counterexample and the name of its property are given, the
+    /// episodes are adapted to the changes of the programs. The last field receives the description of their run.
+    Saved(
+        &'a SavedEpisodes,
+        Option<(&'a [Event], &'a str)>,
+        &'a mut Replayed,
+    ),
     /// The episodes of an example. In the table of the result, its row has that
     /// [run](rowlock_model::fault::FaultRow::run), unless the programs have behaved differently this time.
     Example(&'a Example),

@@ -70,8 +70,8 @@ impl Source<'_, '_> {
             }),
             Source::Saved(episodes, order) => {
                 let mut replayed = Replayed::default();
-                let events = order.map(|order| &order.file.schedule.events[..]);
-                let (mut found, _) = run(Episodes::Saved(episodes, events, &mut replayed))?;
+                let saved = order.map(|it| (&it.file.schedule.events[..], &*it.file.property));
+                let (mut found, _) = run(Episodes::Saved(episodes, saved, &mut replayed))?;
                 if let Some(order) = order {
                     order.conclude(&mut found, &replayed.events, replayed.missed_fault);
                 }

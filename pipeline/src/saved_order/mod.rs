@@ -14,7 +14,8 @@
 //!
 //! The program may have changed, so the file only chooses a run, and the stage judges that run like
 //! any other. All stages recognize the saved steps by their [likeness], which survives a respelled statement or
-//! an added `SET`. `SavedOrder::conclude` then compares the steps with the saved ones, and turns every
+//! an added `SET`. If that run passes, a stage also tries the places to which an added or a removed statement may
+//! have shifted the saved steps. `SavedOrder::conclude` then compares the steps with the saved ones, and turns every
 //! result without a violation into `incomplete`.
 //!
 //! If you give a stage a setting that changes the steps of a run, add that setting to `Finder`, raise

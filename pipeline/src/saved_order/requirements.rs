@@ -53,13 +53,10 @@ fn paused_processes(later: &[Event]) -> Vec<ProcessId> {
 
 /// Returns the processes that the fault at this index of the `events` strikes.
 fn victims(events: &[Event], at: usize) -> Vec<ProcessId> {
-    let fault = &events[at];
-    if matches!(fault.choice, Choice::Advance(_)) {
+    if matches!(events[at].choice, Choice::Advance(_)) {
         return paused_processes(&events[at..]);
     }
-    // A kill names only a session, whose other events name its process.
-    let mut own = events[..=at].iter().filter(|it| it.actor == fault.actor);
-    Vec::from_iter(own.find_map(|it| likeness::process_in(it.choice)))
+    Vec::from_iter(likeness::process_at(events, at))
 }
 
 /// Returns whether `process` has come as far in the `actual` events as in the `saved` ones. It must have repeated

@@ -219,3 +219,36 @@ fn added_settings_do_not_change_the_random_order_of_an_episode() {
         order.replay(check(start)).assert_says("violated: in step");
     }
 }
+
+#[test]
+fn a_race_of_the_search_survives_an_added_or_a_removed_query() {
+    let with_query = Code {
+        start: &["SELECT last FROM tally"],
+        ..RACES
+    };
+    for (then, now) in [(RACES, with_query.clone()), (with_query, RACES)] {
+        let order = Order::of(queue(then).faults("none"), "search");
+        order.replay(queue(now)).assert_says("violated: ");
+    }
+}
+
+#[test]
+fn the_crash_of_an_episode_is_not_shifted_by_a_statement_with_the_same_command() {
+    // The added statement needs rows to delete, since a worker leaves its job if a statement changes none.
+    let check = |steps| {
+        queue(Code {
+            start: &["INSERT INTO tally SELECT generate_series(1, 9)"],
+            steps,
+            ..DELETES_FIRST
+        })
+    };
+    let order = Order::of(check(&[DELETE, HANDLE]).sweep(FaultKind::Crash), "episodes");
+    let added = &[
+        "DELETE FROM tally WHERE last = $1",
+        "delete from job where id = $1",
+        HANDLE,
+    ];
+    order
+        .replay(check(added))
+        .assert_says("violated: no job is lost");
+}

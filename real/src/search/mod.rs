@@ -44,10 +44,13 @@ pub(crate) mod shape;
 pub(crate) mod stages;
 mod stopping;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_episodes::programs::alignment::{self, Realigned};
 use rowlock_model::finding::Finding;
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::leftover::Leftover;
 use rowlock_model::note::Note;
 use rowlock_model::rewrite::Rewriter;
@@ -267,8 +270,8 @@ impl Proxy {
     }
 
     /// Like [`explore`](Self::explore), but runs only the `saved` moves, which have had `saved_events`. If one is not possible, the
-    /// run continues in the default order. Also returns the events of that run. Without a violation,
-    /// the verdict is `incomplete`.
+    /// run continues in the default order. If that run passes, the other possible [alignments](alignment) are tried. Also returns
+    /// the events of the run that fails, or else of the first. Without a violation, the verdict is `incomplete`.
     ///
     /// # Errors
     /// See [`ProxyError`].
@@ -281,13 +284,38 @@ impl Proxy {
         self.forget_other_setup(options)?;
         with_runner(&mut self.database, options, |runner| {
             let order = saved.restore(&mut runner.policy, options.case);
+            let prefix = run::Prefix::Saved(&order, saved_events);
+            let has_passed = |verdict: &Result<Verdict, Halt>| {
+                matches!(
+                    verdict,
+                    Ok(Verdict::Incomplete(IncompleteReason::OneSchedule))
+                )
+            };
             let mut results = StageResults::new(options);
-            let verdict = stages::follow_order(
-                runner,
-                &mut results,
-                run::Prefix::Saved(&order, saved_events),
-            );
+            let mut verdict = stages::follow_order(runner, &mut results, prefix);
             let events = std::mem::take(&mut results.search.last_events);
+            if has_passed(&verdict) {
+                let realigned = alignment::realign(saved_events, &events, |alignment| {
+                    let options = SearchOptions {
+                        alignment: Some(alignment),
+                        ..*options
+                    };
+                    let mut other = StageResults::new(&options);
+                    other.serial = results.serial.clone();
+                    let verdict = stages::follow_order(runner, &mut other, prefix);
+                    let events = std::mem::take(&mut other.search.last_events);
+                    if has_passed(&verdict) {
+                        return Ok(ControlFlow::Continue(events));
+                    }
+                    let result = SearchResult::new(runner, other, verdict);
+                    result.map(|result| ControlFlow::Break((result, events)))
+                })?;
+                match realigned {
+                    Realigned::Failed(other) => return Ok(other),
+                    Realigned::Passed => {}
+                    Realigned::CutShort => verdict = Ok(Verdict::stopped(alignment::UNTRIED)),
+                }
+            }
             Ok((SearchResult::new(runner, results, verdict)?, events))
         })
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use rowlock_episodes::programs::alignment::Alignment;
 use rowlock_model::finding::Finding;
 use rowlock_model::http::Request;
 use rowlock_model::observed::Observed;
@@ -56,6 +57,8 @@ pub struct SearchOptions<'a> {
     /// The recorded rows and results of a test, if the search is part of a scan. The setup of the
     /// case then runs only if it differs from that of the previous search.
     pub test: Option<&'a RecordedTest>,
+    /// The statements that the programs are assumed to have gained or lost, if they follow a saved order.
+    pub alignment: Option<&'a Alignment>,
     /// The seed for the random numbers of programs that use a SQLite file. Programs that use a
     /// database server get real random numbers, unless their [wake-ups](Self::wakeups) are bounded.
     pub seed: u64,
@@ -85,6 +88,7 @@ impl<'a> SearchOptions<'a> {
             keeps_going: false,
             tests_assumptions: false,
             test: None,
+            alignment: None,
             seed: 0,
             interrupt,
             on_run: &|_| {},

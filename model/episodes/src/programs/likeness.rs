@@ -3,7 +3,7 @@
 //! Two steps are *alike* if the same session takes them, and their statements have the same command. The rest
 //! of the text, the values and the names of the processes may differ. A saved step may also consist of its
 //! [command](command_of) alone. An *incidental* statement, such as `SET`, touches no row, so a program can gain or
-//! lose one and still have the same order.
+//! lose one and still have the same order. Other gained or lost statements need an [alignment](super::alignment).
 
 use std::mem::discriminant;
 
@@ -110,6 +110,14 @@ pub fn process_in(choice: Choice) -> Option<ProcessId> {
         | Choice::Crash(process) => Some(process),
         _ => None,
     }
+}
+
+/// Returns the process of the event with this index. A kill names only a session, whose other events name its process.
+pub fn process_at(events: &[Event], at: usize) -> Option<ProcessId> {
+    let mut own = events[..=at]
+        .iter()
+        .filter(|it| it.actor == events[at].actor);
+    own.find_map(|it| process_in(it.choice))
 }
 
 /// Returns whether the event `now` repeats the `saved` one.

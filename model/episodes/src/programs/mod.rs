@@ -1,5 +1,6 @@
 //! The decisions about running programs that every [testbed](crate::testbed) must make in the same way.
 
+pub mod alignment;
 mod excuse;
 pub mod likeness;
 mod missed_polls;

@@ -6,6 +6,11 @@
 //!
 //! * A rule whose place was not reached is aimed at another place of the same kind. The nearest one is tried first.
 //! * An incidental statement that the saved order lacks is sent at once, outside the random order.
+//! * So is another statement that seems to be new. That is a *guess*, which is kept only if the run then follows the saved
+//!   order further.
+//!
+//! A run can also repeat the saved events although a new statement with the same command has taken the place of a fault.
+//! Before a pass counts, the fault is therefore [shifted](Variant::shifted) to the neighboring statements.
 //!
 //! A repaired plan has the faults of the saved one, and is judged like any other. A wrong repair thus only costs a run.
 
@@ -13,12 +18,19 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rowlock_model::fault::FaultKind;
-use rowlock_model::schedule::Event;
+use rowlock_model::schedule::{Event, ProcessId};
 
 use super::saved_episodes::SavedEpisodes;
 use crate::plan::{Place, PlaceKind, Plan, Trigger};
+use crate::programs::alignment::UNTRIED;
 use crate::programs::likeness;
 use crate::runner::Trail;
+
+/// The greatest number of consecutive statements that one guess takes for new ones.
+const GUESSED_STATEMENTS_MAX: usize = 4;
+
+/// The number of other random orders that are tried if the saved one cannot be followed.
+const OTHER_ORDERS: u64 = 3;
 
 /// Saved episodes after any number of repairs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +69,35 @@ impl Trial {
     pub(super) fn agrees_at_faults(&self, saved: &[Event]) -> bool {
         let (count, departure) = self.agreement(saved);
         count == saved.len() || departure > self.last_fault
+    }
+
+    /// Returns the sets of statements of `process` that may be new, since it does not take its next `saved` step where
+    /// the run departs. These are its statements up to that step, or any one of a series with the same command.
+    fn new_sites(&self, saved: &[Event], process: ProcessId) -> Vec<BTreeSet<u64>> {
+        let (count, departure) = self.agreement(saved);
+        let is_own = |event: &Event| likeness::process_in(event.choice) == Some(process);
+        let own = (0..self.events.len())
+            .filter(|at| is_own(&self.events[*at]) && !self.trail.added_steps.contains(at));
+        let (earlier, later): (Vec<usize>, Vec<usize>) = own.partition(|at| *at < departure);
+        let expected = saved[count..].iter().find(|event| is_own(event));
+        let is_expected =
+            |at: &usize| expected.is_some_and(|it| likeness::are_alike(it, &self.events[*at]));
+        let Some(next) = later.first().filter(|at| !is_expected(at)) else {
+            return Vec::new();
+        };
+        let site = |at: &usize| {
+            let (_, place) = self.trail.places.iter().find(|(step, _)| step == at)?;
+            (place.kind != PlaceKind::Event).then_some(place.site)
+        };
+        let series = earlier.iter().rev();
+        let series = series.filter(|at| !likeness::is_incidental_step(&self.events[**at]));
+        let series =
+            series.take_while(|at| likeness::are_alike(&self.events[**at], &self.events[*next]));
+        let mut all = Vec::from_iter(series.filter_map(site).map(|it| BTreeSet::from([it])));
+        let mut near = later.iter().take(GUESSED_STATEMENTS_MAX + 1);
+        let surplus = &later[..near.position(is_expected).unwrap_or(1)];
+        all.extend(surplus.iter().map(site).collect::<Option<_>>());
+        all
     }
 
     /// Returns the triggers of `plan` that wait for a statement or an event in vain. A fault that follows
@@ -117,6 +158,54 @@ impl Variant {
         repairs
     }
 
+    /// Returns the variants that take further statements of `trial` for new ones. No rule may be aimed at those.
+    fn guesses(&self, trial: &Trial, saved: &[Event]) -> Vec<Variant> {
+        let rules = self.episodes.plans.iter().flat_map(|plan| &plan.rules);
+        let aims = BTreeSet::from_iter(rules.filter_map(|rule| Some(rule.trigger.place()?.site)));
+        let processes = saved.iter().map(|event| likeness::process_in(event.choice));
+        let processes = BTreeSet::from_iter(processes.flatten()).into_iter();
+        let guesses = processes.flat_map(|process| trial.new_sites(saved, process));
+        let variant = |sites: BTreeSet<u64>| Variant {
+            episodes: self.episodes.clone(),
+            added_sites: &self.added_sites | &sites,
+        };
+        Vec::from_iter(guesses.filter(|it| it.is_disjoint(&aims)).map(variant))
+    }
+
+    /// Returns the variants whose rules let a few more or fewer statements pass before they fire. A rule that counts all
+    /// statements is shifted by each new one. A rule with a place is shifted by one that differs only in its values.
+    pub(super) fn shifted(&self) -> Vec<Variant> {
+        let at_place = [1, -1].map(|by| (true, by));
+        let at_any_statement = [1, -1, 2, -2].map(|by| (false, by));
+        let shift = |(has_place, by): (bool, isize)| {
+            let mut variant = self.clone();
+            let plans = variant.episodes.plans.iter_mut();
+            let triggers = plans
+                .flat_map(|plan| &mut plan.rules)
+                .map(|it| &mut it.trigger);
+            let triggers = triggers.filter(|it| it.place().is_some() == has_place);
+            for passes in triggers.filter_map(Trigger::passes_mut) {
+                *passes = passes.checked_add_signed(by).unwrap_or(*passes);
+            }
+            (variant != *self).then_some(variant)
+        };
+        Vec::from_iter(
+            at_place
+                .into_iter()
+                .chain(at_any_statement)
+                .filter_map(shift),
+        )
+    }
+
+    /// Returns the variants with other random orders. After a removed statement, the saved order is only one of those.
+    pub(super) fn reordered(&self) -> Vec<Variant> {
+        let reorder = |nth| Variant {
+            episodes: self.episodes.in_other_order(nth),
+            added_sites: self.added_sites.clone(),
+        };
+        Vec::from_iter((1..=OTHER_ORDERS).map(reorder))
+    }
+
     /// Returns the variant in which `new` replaces the place of the trigger `old`, if both are of the same kind.
     fn aimed_at(&self, old: Trigger, new: Place) -> Option<Variant> {
         let is_same_kind = match old.place() {
@@ -169,30 +258,40 @@ impl Merit {
     /// although that run has passed.
     pub(super) fn doubt(self, events: usize, has_untried_repairs: bool) -> Option<String> {
         let is_cut_short = has_untried_repairs && !self.is_faithful(events);
-        let untried = "not every way to adapt the order was tried";
         match self.placement {
             Placement::Moved(kind) => Some(format!(
                 "the place of {} is gone, so that fault was moved to other places, where it has caused no violation{}",
                 kind.with_article(),
                 if is_cut_short {
-                    format!(", and {untried}")
+                    format!(", and {UNTRIED}")
                 } else {
                     String::new()
                 }
             )),
             _ => {
-                is_cut_short.then(|| format!("the programs have taken other steps, and {untried}"))
+                is_cut_short.then(|| format!("the programs have taken other steps, and {UNTRIED}"))
             }
         }
     }
 }
 
+/// How promising a repair is. A greater value is more so.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Promise {
+    /// The number of saved events that the run before the repair has repeated.
+    repeated: usize,
+    /// Its position among the repairs of that run.
+    rank: Reverse<usize>,
+    is_guess: bool,
+}
+
 /// The repairs that have yet to be tried.
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
-    /// Each variant, after the number of saved events that its parent has repeated and its rank among its siblings.
-    untried: Vec<((usize, Reverse<usize>), Variant)>,
+    untried: Vec<(Promise, Variant)>,
     known: Vec<Variant>,
+    /// The promise of the repair that was taken last.
+    latest: Option<Promise>,
 }
 
 impl Repairs {
@@ -200,18 +299,41 @@ impl Repairs {
     pub(super) fn add(&mut self, variant: &Variant, trial: &Trial, saved: &[Event]) {
         let (count, departure) = trial.agreement(saved);
         self.known.push(variant.clone());
-        for (rank, repaired) in variant.repairs(trial, departure).into_iter().enumerate() {
+        let mut repairs = variant.repairs(trial, departure);
+        let first_guess = repairs.len();
+        if count < saved.len() && self.latest.is_none_or(|it| count > it.repeated) {
+            repairs.extend(variant.guesses(trial, saved));
+        }
+        for (rank, repaired) in repairs.into_iter().enumerate() {
             if !self.known.contains(&repaired) {
                 self.known.push(repaired.clone());
-                self.untried.push(((count, Reverse(rank)), repaired));
+                let promise = Promise {
+                    repeated: count,
+                    rank: Reverse(rank),
+                    is_guess: rank >= first_guess,
+                };
+                self.untried.push((promise, repaired));
             }
         }
+    }
+
+    /// Returns whether the latest repair is a guess.
+    pub(super) fn is_guessing(&self) -> bool {
+        self.latest.is_some_and(|it| it.is_guess)
+    }
+
+    /// Returns whether the latest repair is a guess that has not helped, if its run has `repeated` this many saved events.
+    pub(super) fn is_wrong_guess(&self, repeated: usize) -> bool {
+        self.latest
+            .is_some_and(|it| it.is_guess && repeated <= it.repeated)
     }
 
     /// Removes and returns the most likely repair of the run that has followed the saved order the furthest.
     pub(super) fn take_best(&mut self) -> Option<Variant> {
         let best = (0..self.untried.len()).max_by_key(|at| self.untried[*at].0)?;
-        Some(self.untried.remove(best).1)
+        let (promise, variant) = self.untried.remove(best);
+        self.latest = Some(promise);
+        Some(variant)
     }
 }
 
@@ -267,9 +389,10 @@ mod tests {
         ]);
         let saved = ["UPDATE", "SELECT", "DELETE", "ROLLBACK"];
         let moved = [crash_after(2), crash_after(0)];
-        assert_eq!(repairs(&crash_after(99), &trial, &saved), moved);
+        assert_eq!(repairs(&crash_after(99), &trial, &saved)[..2], moved);
         trial.reached.insert(place(0, PlaceKind::Write));
-        assert_eq!(repairs(&crash_after(0), &trial, &saved), []);
+        let others = repairs(&crash_after(0), &trial, &saved);
+        assert!(others.iter().all(|it| it.episodes == moved[1].episodes));
     }
 
     #[test]
@@ -316,6 +439,22 @@ mod tests {
             Vec::from_iter(all.flat_map(|variant| variant.added_sites))
         };
         assert_eq!(added(&["SELECT"]), [0]);
-        assert!(added(&["SET", "DELETE"]).is_empty());
+        assert!(!added(&["SET", "DELETE"]).contains(&0));
+    }
+
+    #[test]
+    fn a_surplus_statement_or_one_with_its_command_is_guessed_to_be_new() {
+        let guesses = |statements: &[&str], saved: &[&str]| {
+            let statements = Vec::from_iter(statements.iter().map(|it| (*it, PlaceKind::Read)));
+            let all = repairs(&crash_after(99), &trial(&statements), saved).into_iter();
+            Vec::from_iter(all.map(|variant| Vec::from_iter(variant.added_sites)))
+        };
+        let saved = ["SELECT", "UPDATE"];
+        assert_eq!(guesses(&["SELECT", "SELECT", "UPDATE"], &saved), [[0], [1]]);
+        assert_eq!(
+            guesses(&["SELECT", "INSERT", "DELETE", "UPDATE"], &saved),
+            [[1, 2]]
+        );
+        assert!(guesses(&["SELECT", "UPDATE", "SELECT"], &saved).is_empty());
     }
 }

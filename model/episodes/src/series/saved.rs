@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Event;
-use rowlock_model::work;
+use rowlock_model::{Property, redact, work};
 
 use super::adaptation::{Merit, Placement, Repairs, Trial, Variant};
 use super::examples::{Example, Illustration};
@@ -22,6 +22,7 @@ use crate::catalog::job_path::{CorePoint, JobPath};
 use crate::history::{Record, Summary};
 use crate::judge::{Judgment, Unknown};
 use crate::plan::{Fault, Plan, Rule};
+use crate::programs::alignment::UNTRIED;
 use crate::testbed::Error;
 use crate::time::FINAL_SETTLING;
 
@@ -73,6 +74,15 @@ impl SavedEpisodes {
         let rules = self.plans.iter().flat_map(|plan| &plan.rules);
         let kinds = rules.filter_map(Rule::fault).map(Fault::kind);
         Vec::from_iter(BTreeSet::from_iter(kinds))
+    }
+
+    /// Returns the same episodes with the `nth` other choice of their random steps.
+    pub(super) fn in_other_order(&self, nth: u64) -> SavedEpisodes {
+        let mut other = self.clone();
+        for plan in &mut other.plans {
+            plan.seed = plan.seed.wrapping_add(nth);
+        }
+        other
     }
 
     /// Returns the first fault that has struck in the saved run, but not in the one with this `summary`.
@@ -134,17 +144,28 @@ impl FromStr for SavedEpisodes {
     }
 }
 
+/// Returns whether `halt` is a violation of another property than the `saved` one. A run that has only been tried in the
+/// search for the saved violation must not report a second bug in its place.
+fn is_other_failure(halt: &Halt, saved: &str) -> bool {
+    let Halt::Failed(failure) = halt else {
+        return false;
+    };
+    let is_saved = |property: &Property| redact::mask(property.name()) == redact::mask(saved);
+    let finding = &failure.finding;
+    !(is_saved(&finding.property) || (finding.stall.is_some() && is_saved(&Property::Stalled)))
+}
+
 impl SeriesRun<'_> {
     /// Runs the `saved` episodes, and subjects a failure to the controls that the judge asks for. Like a sweep,
     /// it [allows for limited attempts](Self::has_limited_attempts), because a fix may have added such a limit.
-    /// If the events of the saved `order` are given, the episodes are adapted to the changes of the workers.
+    /// If the events and the property of the saved `order` are given, the episodes are adapted to the changes of the workers.
     ///
     /// # Errors
     /// Returns the failure, or the reason why the episodes cannot be judged.
     pub(crate) fn repeat(
         &mut self,
         saved: &SavedEpisodes,
-        order: Option<&[Event]>,
+        order: Option<(&[Event], &str)>,
         replayed: &mut Replayed,
     ) -> Result<(), Halt> {
         let inconclusive = |reason: &str| Err(Halt::Stopped(reason.to_owned()));
@@ -193,22 +214,23 @@ impl SeriesRun<'_> {
     }
 
     /// Runs the `saved` episodes, and then their repairs, until a run fails or has followed the saved `order` with all
-    /// its faults. Otherwise the run that has come nearest to that counts.
+    /// its faults. Otherwise the run that has come nearest to that counts. If it has passed, its neighbors are run too.
     fn rerun_adapted(
         &mut self,
         saved: &SavedEpisodes,
-        order: Option<&[Event]>,
+        order: Option<(&[Event], &str)>,
         replayed: &mut Replayed,
     ) -> Result<(), Halt> {
-        let events = order.unwrap_or_default();
+        let (events, property) = order.unwrap_or_default();
         let mut repairs = Repairs::default();
         let mut next = Some(Variant::new(saved));
         let mut best: Option<(Merit, Variant)> = None;
+        let mut is_accounted = false;
         for repairs_left in (0..=REPAIRS_MAX).rev() {
             let Some(variant) = next.take() else { break };
             self.runner.added_sites = order.map(|_| variant.added_sites.clone());
             let moved_fault = variant.moved_fault(saved);
-            let is_accounted = self.accounts_for_failure(&variant.episodes)?;
+            is_accounted = self.accounts_for_failure(&variant.episodes)?;
             let mut judgment = Judgment::Passed;
             let mut missed_fault = None;
             if !is_accounted {
@@ -222,7 +244,15 @@ impl SeriesRun<'_> {
                 matches!(judgment, Judgment::Violated(_) | Judgment::NeedsControl(..));
             if has_finding || (is_last && !has_passed) {
                 let result = self.resolve_saved(judgment);
-                if is_last || matches!(result, Err(Halt::Failed(_) | Halt::Error(_))) {
+                let is_only_tried = repairs.is_guessing()
+                    || best
+                        .iter()
+                        .any(|(merit, _)| merit.is_faithful(events.len()));
+                let is_final = result.as_ref().is_err_and(|halt| {
+                    matches!(halt, Halt::Failed(_) | Halt::Error(_))
+                        && !(is_only_tried && is_other_failure(halt, property))
+                });
+                if is_last || is_final {
                     replayed.missed_fault = missed_fault;
                     return result;
                 }
@@ -241,13 +271,17 @@ impl SeriesRun<'_> {
                 has_passed,
                 repeated: trial.agreement(events).0,
             };
-            let is_settled = merit.is_faithful(events.len())
+            // A moved fault may have struck at a new statement with the saved command, so it gets its other places too.
+            let is_settled = (merit.is_faithful(events.len()) && moved_fault.is_none())
                 || (is_accounted && merit.placement == Placement::Kept);
+            let is_wrong_guess = repairs.is_wrong_guess(merit.repeated);
             if order.is_some() && !is_settled {
-                repairs.add(&variant, &trial, events);
+                if !is_wrong_guess {
+                    repairs.add(&variant, &trial, events);
+                }
                 next = repairs.take_best();
             }
-            if best.as_ref().is_none_or(|(other, _)| merit > *other) {
+            if !is_wrong_guess && best.as_ref().is_none_or(|(other, _)| merit > *other) {
                 best = Some((merit, variant));
                 *replayed = Replayed {
                     events: trial.events,
@@ -264,12 +298,56 @@ impl SeriesRun<'_> {
         };
         if !merit.has_passed {
             self.runner.testbed.forget();
-            self.runner.added_sites = Some(variant.added_sites);
+            self.runner.added_sites = Some(variant.added_sites.clone());
             let judgment = self.rerun_saved(&variant.episodes)?;
             self.resolve_saved(judgment)?;
         }
-        let doubt = merit.doubt(events.len(), next.is_some());
-        doubt.map_or(Ok(()), |reason| Err(Halt::Stopped(reason)))
+        if let Some(reason) = merit.doubt(events.len(), next.is_some()) {
+            return Err(Halt::Stopped(reason));
+        }
+        if events.is_empty() || is_accounted || merit.placement == Placement::Missed {
+            return Ok(());
+        }
+        self.run_neighbors(&variant, property, merit.repeated < events.len())
+    }
+
+    /// Runs the variants that may violate the saved `property` although `variant` has passed. Other random orders are among
+    /// them if that run `has_departed` from the saved one, but only for as long as most of the budget is left.
+    fn run_neighbors(
+        &mut self,
+        variant: &Variant,
+        property: &str,
+        has_departed: bool,
+    ) -> Result<(), Halt> {
+        let reserve = work::left() / 2;
+        for shifted in variant.shifted() {
+            self.look_for_failure(shifted, property)?;
+            if work::is_exhausted() {
+                return Err(Halt::Stopped(UNTRIED.to_owned()));
+            }
+        }
+        for reordered in variant.reordered() {
+            if has_departed && work::left() > reserve {
+                self.look_for_failure(reordered, property)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `variant`, and ignores any result other than a violation of `property` or an error.
+    fn look_for_failure(&mut self, variant: Variant, property: &str) -> Result<(), Halt> {
+        self.runner.testbed.forget();
+        self.runner.added_sites = Some(variant.added_sites);
+        if self.accounts_for_failure(&variant.episodes)? {
+            return Ok(());
+        }
+        self.judge.tally.counts.episodes = variant.episodes.found_in;
+        let judgment = self.rerun_saved(&variant.episodes)?;
+        match self.resolve(judgment) {
+            Err(halt) if is_other_failure(&halt, property) => Ok(()),
+            Err(halt @ (Halt::Failed(_) | Halt::Error(_))) => Err(halt),
+            _ => Ok(()),
+        }
     }
 
     /// Returns what the current run has shown, without its events.

@@ -4,6 +4,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use rowlock_episodes::programs::alignment::Alignment;
 use rowlock_episodes::programs::likeness;
 use rowlock_model::Outcome;
 use rowlock_model::leftover::LeftoverKind;
@@ -164,7 +165,7 @@ fn enabled_moves(case: &Case, run: &Execution<'_>) -> Vec<EnabledMoves> {
 /// If that move `is_possible`, only a statement on its own connection can be.
 fn gained_release(
     run: &Execution<'_>,
-    saved: &[Event],
+    (saved, alignment): (&[Event], &Alignment),
     (process, next): (usize, Move),
     is_possible: bool,
 ) -> Option<(usize, Move)> {
@@ -176,9 +177,30 @@ fn gained_release(
         let connection = &run.connections[at];
         let held = connection.held.as_ref().filter(|_| !connection.is_late())?;
         let position = run.position_of(at).filter(|it| is_in_the_way(*it))?;
-        likeness::is_added(saved, &run.events, ProcessId(process as u8), &held.step())
+        alignment
+            .is_added((saved, &run.events), ProcessId(process as u8), &held.step())
             .then_some((process, Move::Release(position)))
     })
+}
+
+/// Returns whether the saved move `next` has sent a statement that is gone. This many moves of its process have been `skipped`.
+fn is_lost_move(
+    run: &Execution<'_>,
+    (saved, alignment): (&[Event], &Alignment),
+    (process, next): (usize, Move),
+    skipped: usize,
+) -> bool {
+    let is_at_statement = match next {
+        Move::Release(nth) => {
+            let at = run.connection_at(process, nth);
+            let held = at.and_then(|at| run.connections[at].held.as_ref());
+            held.is_none_or(|held| !likeness::is_incidental(&held.step()))
+        }
+        Move::Proceed(..) => true,
+        _ => false,
+    };
+    is_at_statement
+        && alignment.is_next_lost((saved, &run.events), ProcessId(process as u8), skipped)
 }
 
 /// Runs the processes in the order of a plan. The returned record has only the steps, the detected
@@ -208,6 +230,10 @@ pub(super) fn follow(
     path.is_lockstep = prefix.is_empty();
     path.start = current.clone();
     let mut has_had_several_waiters = false;
+    // For each process, the number of saved moves whose statements are gone.
+    let mut skipped = vec![0; run.members.len()];
+    let unchanged = Alignment::default();
+    let alignment = plan.options.alignment.unwrap_or(&unchanged);
     let mut since = Instant::now();
     let timeout = limits.program_timeout * RUN_TIMEOUT_FACTOR;
     loop {
@@ -256,12 +282,20 @@ pub(super) fn follow(
             matches!(chosen, Some(Move::Release(at))
                     if run.connections[at].held.as_ref().is_some_and(|held| held.is_added))
         };
+        while let (Prefix::Saved(_, saved), [first, rest @ ..]) = (plan.prefix, prefix)
+            && is_lost_move(run, (saved, alignment), *first, skipped[first.0])
+        {
+            skipped[first.0] += 1;
+            prefix = rest;
+        }
         let gained = match (plan.prefix, prefix) {
             (Prefix::Saved(_, saved), [first, ..]) => {
-                gained_release(run, saved, *first, is_possible(first)).filter(is_possible)
+                gained_release(run, (saved, alignment), *first, is_possible(first))
+                    .filter(is_possible)
             }
             _ => None,
         };
+        let earlier_prefix = prefix;
         let choice;
         (choice, prefix) = match (gained, prefix) {
             (Some(gained), _) => (gained, prefix),
@@ -279,6 +313,13 @@ pub(super) fn follow(
         checks.has_fault |= chosen.is_fault();
         run.perform(chosen)?;
         run.wake_lock_holders()?;
+        // On SQLite, only a step itself shows which statement it runs. That of a new one does not count as a saved move.
+        if let (Some(alignment), Move::Proceed(process, _)) = (plan.options.alignment, chosen)
+            && earlier_prefix.first() == Some(&choice)
+            && alignment.has_only_gained(&run.events, ProcessId(process as u8), first_event)
+        {
+            prefix = earlier_prefix;
+        }
         let (footprint, involved) = run.take_step(Some(chosen));
         let of_file =
             run.with_listener(|tracker: &mut FileTracker, run| tracker.take_step(run, choice));

@@ -2,8 +2,13 @@
 //!
 //! The programs may have changed since then. Each step is therefore checked against the bounds, so
 //! that a violation is one that a search could report too. A saved step is recognized by its
-//! [likeness], because the numbers of a program's requests change with each statement that it gains.
+//! [likeness], because the numbers of a program's requests change with each statement that it gains. The same
+//! goes for an actor of the claim library, whose statements can change with the version of Rowlock. If the run
+//! passes, it is repeated with each other possible [alignment].
 
+use std::ops::ControlFlow;
+
+use rowlock_episodes::programs::alignment::{self, Alignment, Realigned};
 use rowlock_episodes::programs::likeness;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::preemption::PausePoint;
@@ -39,6 +44,15 @@ struct Route {
     is_complete: bool,
 }
 
+/// A [route](Route) that has been run and judged.
+struct Judged {
+    verdict: Verdict,
+    /// The events of the run, which end at its violation if it has one.
+    events: Vec<Event>,
+    /// See [`Route::followed`].
+    followed: usize,
+}
+
 impl Explorer {
     /// Follows `saved` for as long as the processes and the bounds permit, with at most `delays`
     /// delays, and then finishes the run in the default order. Returns the result and the events
@@ -66,17 +80,10 @@ impl Explorer {
                 run.global.outlast_lease(LONGEST_LEASE_MICROS);
             }
             run.global.set_preemptions(run.bounds.preemptions);
-            let mut verdict;
-            (verdict, events) = run.follow_once(saved, delays, Unlike::Added)?;
-            if verdict.violation().is_none()
-                && likeness::departure(&saved.events, &events).is_some()
-            {
-                let other = run.follow_once(saved, delays, Unlike::Replacement)?;
-                if other.0.violation().is_some() {
-                    (verdict, events) = other;
-                }
-            }
-            let mut found = run.exploration(verdict, run.counts());
+            let judged = run.follow_any_alignment(saved, delays)?;
+            events = judged.events;
+            events.truncate(judged.followed);
+            let mut found = run.exploration(judged.verdict, run.counts());
             run.explain_delays(&mut found);
             Ok(found)
         })?;
@@ -84,15 +91,69 @@ impl Explorer {
     }
 }
 
+impl Judged {
+    fn has_departed(&self, saved: &Schedule) -> bool {
+        let followed = &self.events[..self.followed.min(self.events.len())];
+        likeness::departure(&saved.events, followed).is_some()
+    }
+}
+
 impl ActiveExploration {
-    /// Runs and judges one [route](Self::route). Returns its verdict and the events that `saved` has chosen.
+    /// Returns the first run with a violation under any alignment of `saved`, or else the run under the default one.
+    fn follow_any_alignment(
+        &mut self,
+        saved: &Schedule,
+        delays: u32,
+    ) -> Result<Judged, ExploreError> {
+        let mut first = self.follow_aligned(saved, delays, &Alignment::default())?;
+        if !matches!(first.verdict, Verdict::Incomplete(_)) {
+            return Ok(first);
+        }
+        let realigned = alignment::realign(&saved.events, &first.events, |alignment| {
+            let other = self.follow_aligned(saved, delays, alignment)?;
+            Ok::<_, ExploreError>(match other.verdict.violation() {
+                Some(_) => ControlFlow::Break(other),
+                None => ControlFlow::Continue(other.events),
+            })
+        })?;
+        match realigned {
+            Realigned::Failed(other) => return Ok(other),
+            Realigned::Passed => {}
+            Realigned::CutShort => first.verdict = Verdict::stopped(alignment::UNTRIED),
+        }
+        Ok(first)
+    }
+
+    /// Follows `saved` under one alignment. A statement that is [unlike](Unlike) its saved step is first taken
+    /// for an added one, and then for a replacement.
+    fn follow_aligned(
+        &mut self,
+        saved: &Schedule,
+        delays: u32,
+        alignment: &Alignment,
+    ) -> Result<Judged, ExploreError> {
+        let saved = &Schedule {
+            events: alignment.remaining(&saved.events),
+            plans: saved.plans.clone(),
+        };
+        let first = self.follow_once(saved, delays, (alignment, Unlike::Added))?;
+        if first.verdict.violation().is_none() && first.has_departed(saved) {
+            let other = self.follow_once(saved, delays, (alignment, Unlike::Replacement))?;
+            if other.verdict.violation().is_some() {
+                return Ok(other);
+            }
+        }
+        Ok(first)
+    }
+
+    /// Runs and judges one [route](Self::route).
     fn follow_once(
         &mut self,
         saved: &Schedule,
         delays: u32,
-        unlike: Unlike,
-    ) -> Result<(Verdict, Vec<Event>), ExploreError> {
-        let route = self.route(saved, delays, unlike)?;
+        changes: (&Alignment, Unlike),
+    ) -> Result<Judged, ExploreError> {
+        let route = self.route(saved, delays, changes)?;
         let schedule = Schedule {
             events: route.events,
             plans: saved.plans.clone(),
@@ -103,21 +164,27 @@ impl ActiveExploration {
         {
             Ok(replayed) => replayed,
             Err(ExploreError::Unsupported(what)) => {
-                return Ok((Verdict::Unsupported(Box::new(what)), Vec::new()));
+                return Ok(Judged {
+                    verdict: Verdict::Unsupported(Box::new(what)),
+                    events: Vec::new(),
+                    followed: 0,
+                });
             }
             Err(error) => return Err(error),
         };
-        let mut events = replayed.schedule.events.clone();
-        events.truncate(route.followed);
-        replayed.schedule.plans.clone_from(&saved.plans);
-        let verdict = match replayed.into_violation() {
-            Some(violation) => Verdict::from(violation),
-            None if route.is_complete || likeness::departure(&saved.events, &events).is_none() => {
-                Verdict::Incomplete(IncompleteReason::OneSchedule)
-            }
-            None => Verdict::stopped("the programs have taken other steps, and have not finished"),
+        let mut judged = Judged {
+            verdict: Verdict::Incomplete(IncompleteReason::OneSchedule),
+            events: replayed.schedule.events.clone(),
+            followed: route.followed,
         };
-        Ok((verdict, events))
+        replayed.schedule.plans.clone_from(&saved.plans);
+        if let Some(violation) = replayed.into_violation() {
+            judged.verdict = Verdict::from(violation);
+        } else if !route.is_complete && judged.has_departed(saved) {
+            judged.verdict =
+                Verdict::stopped("the programs have taken other steps, and have not finished");
+        }
+        Ok(judged)
     }
 
     /// Runs the processes to their end in the default order, and appends those steps to `events`. Returns whether
@@ -142,32 +209,31 @@ impl ActiveExploration {
         &mut self,
         saved: &Schedule,
         delays: u32,
-        unlike: Unlike,
+        changes: (&Alignment, Unlike),
     ) -> Result<Route, ExploreError> {
         loop {
             self.begin_level(delays);
             let start = self.global.mark();
             let observed = self.global.observation_count();
             let mut before_pause = start;
-            let mut permitted = Vec::new();
             let mut is_stuck_in_pause = false;
             let processes = self.global.state.processes.len();
-            let mut cursor = Cursor::new(&saved.events, processes, unlike);
+            let mut cursor = Cursor::new(&saved.events, processes, changes);
             let can_continue = loop {
                 if !self.global.has_pause() {
                     before_pause = self.global.mark();
                 }
-                let Some((choice, event)) = cursor.advance(&mut self.global) else {
+                let Some(choice) = cursor.take_next(&mut self.global) else {
                     is_stuck_in_pause = !cursor.rest.is_empty() && self.global.has_pause();
                     break true;
                 };
-                permitted.push(event);
                 match self.global.apply(choice) {
                     Ok(()) => {}
                     Err(PathAbort::Error(error)) => return Err(error),
                     Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => break false,
                 }
             };
+            let mut permitted = cursor.taken;
             let followed = permitted.len();
             let is_complete = can_continue && self.finish_route(&mut permitted)?;
             // A timer may fire during a slow reply only if the program is known to handle that timeout.
@@ -192,7 +258,7 @@ impl ActiveExploration {
     }
 }
 
-/// A request that an external program has made, and that has not been answered.
+/// A request that a process has made, and that has not been answered.
 struct Request<'a> {
     pending: &'a Pending,
     /// The [number](likeness::session_number) of its session, if it uses one.
@@ -201,12 +267,11 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Returns the requests of a process. There are none unless it is a running external program.
+    /// Returns the requests of a process. There are none unless it is running.
     fn all(global: &GlobalState, ProcessId(process): ProcessId) -> Vec<Request<'_>> {
         let process = usize::from(process);
-        if global.state.processes[process].phase != Phase::Running
-            || !global.config.actors[process].is_external
-        {
+        let state = global.state.processes.get(process);
+        if state.is_none_or(|state| state.phase != Phase::Running) {
             return Vec::new();
         }
         let node = global.node(process);
@@ -244,21 +309,48 @@ impl Request<'_> {
 struct Cursor<'a> {
     /// The events that have yet to be repeated.
     rest: &'a [Event],
+    /// The events so far, each with the statement that its process has really sent.
+    taken: Vec<Event>,
     /// For each process, by how much the numbers of its requests exceed the saved ones.
     shifts: Vec<i64>,
     /// The number of added steps since the last saved one.
     added_steps: usize,
+    alignment: &'a Alignment,
     unlike: Unlike,
 }
 
 impl<'a> Cursor<'a> {
-    fn new(events: &'a [Event], processes: usize, unlike: Unlike) -> Cursor<'a> {
+    fn new(
+        events: &'a [Event],
+        processes: usize,
+        (alignment, unlike): (&'a Alignment, Unlike),
+    ) -> Cursor<'a> {
         Cursor {
             rest: events,
+            taken: Vec::new(),
             shifts: vec![0; processes],
             added_steps: 0,
+            alignment,
             unlike,
         }
+    }
+
+    /// Like [`advance`](Self::advance), but keeps the event.
+    fn take_next(&mut self, global: &mut GlobalState) -> Option<Choice> {
+        let (choice, mut event) = self.advance(global)?;
+        if let Some((process, number)) = request_in(event.choice) {
+            let mut requests = Request::all(global, process).into_iter();
+            let request = requests.find(|it| it.pending.id == number);
+            event.statement = request.and_then(|it| it.statement);
+        }
+        self.taken.push(event);
+        Some(choice)
+    }
+
+    /// Returns whether the alignment takes a request of `process` for a new statement.
+    fn is_gained(&self, process: ProcessId, request: &Request<'_>) -> bool {
+        let mut statement = request.statement.iter();
+        statement.any(|next| self.alignment.is_gained(&self.taken, process, next))
     }
 
     /// Returns the next choice with its event, or `None` if the order has ended or cannot be followed.
@@ -298,22 +390,20 @@ impl<'a> Cursor<'a> {
     }
 
     /// Returns the choice of `event` for one of the requests that `is_wanted` accepts. Of several, such as the options of a
-    /// random decision, the one with the expected number is taken. A choice that names no request of a program stays as it is.
+    /// random decision, the one with the expected number is taken. A choice that names no request stays as it is.
     fn counterpart(
         &self,
         global: &GlobalState,
         event: &Event,
         is_wanted: impl Fn(&Request<'_>) -> bool,
     ) -> Option<Choice> {
-        let is_program = |(process, _): &(ProcessId, u32)| {
-            let actor = global.config.actors.get(usize::from(process.0));
-            actor.is_some_and(|actor| actor.is_external)
-        };
-        let Some((process, saved)) = request_in(event.choice).filter(is_program) else {
+        let exists = |(process, _): &(ProcessId, u32)| usize::from(process.0) < self.shifts.len();
+        let Some((process, saved)) = request_in(event.choice).filter(exists) else {
             return Some(event.choice);
         };
         let expected = i64::from(saved) + self.shifts[usize::from(process.0)];
-        let requests = Request::all(global, process).into_iter().filter(is_wanted);
+        let requests = Request::all(global, process).into_iter();
+        let requests = requests.filter(|it| is_wanted(it) && !self.is_gained(process, it));
         let numbers = requests.map(|request| request.pending.id);
         let request = RequestId(numbers.min_by_key(|id| expected.abs_diff(i64::from(*id)))?);
         Some(match event.choice {
@@ -339,7 +429,7 @@ impl<'a> Cursor<'a> {
         Some((permitted, event))
     }
 
-    /// Takes a permitted incidental step that the saved order lacks, if a process that `is_wanted` accepts has one.
+    /// Takes a permitted incidental or [new](Self::is_gained) step that the saved order lacks, if a process that `is_wanted` accepts has one.
     fn take_added(
         &mut self,
         global: &mut GlobalState,
@@ -350,11 +440,9 @@ impl<'a> Cursor<'a> {
             for request in Request::all(global, process) {
                 let mut later = self.events_of(process);
                 let expected = later.find(|event| request.shares_session(event));
-                if request
-                    .statement
-                    .as_ref()
-                    .is_some_and(likeness::is_incidental)
-                    && !expected.is_some_and(|event| request.is_like(event))
+                let is_incidental = request.statement.iter().any(likeness::is_incidental)
+                    && !expected.is_some_and(|event| request.is_like(event));
+                if (is_incidental || self.is_gained(process, &request))
                     && is_wanted(self, global, process)
                 {
                     added.push((process, RequestId(request.pending.id)));
