@@ -122,3 +122,15 @@ def test_a_regression_follows_its_test_and_is_reported_once_it_no_longer_applies
     for command in re.findall("to delete it: (.*)", summary):
         subprocess.run(command, shell=True, check=True)
     assert not list((tmp_path / "rowlock-regressions").iterdir())
+
+
+def test_the_regression_of_a_renamed_test_is_reported_until_it_is_moved(run, tmp_path):
+    assert "1 failed" in run("-k", "plain", **BUG)
+    for old, new in [("test_plain", "test_plain_counter"), ("test_plain_counter", "test_count")]:
+        (tmp_path / "test_counter.py").write_text(SUITE.replace("test_plain", new))
+        summary = run(f"test_counter.py::{new}").partition(WARNINGS)[2]
+        assert f"no longer has `{old}`" in summary and "1 passed" in summary
+        [command] = re.findall("under a new name: (.*)", summary)
+        subprocess.run(command, shell=True, check=True)
+        assert "its order still fails" in run(f"test_counter.py::{new}", **BUG)
+    assert WARNINGS not in run("-k", "fixture")

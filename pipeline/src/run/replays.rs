@@ -18,6 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::{Checker, add_failure};
 use super::suite::{self, Search, SelectedCase};
+use super::test_place::OrphanedOrder;
 use super::{
     Case, CheckOptions, Failure, Origin, Scenario, ScheduleFile, TryFixes, live, schedule_file,
     schedule_file_name,
@@ -44,6 +45,8 @@ pub struct TestCheck {
     /// The file that is tried while `regression_file` does not exist. It was saved from the same place
     /// under another name, so it is from this check before a change, or from one that has since moved.
     adopted_file: Option<PathBuf>,
+    /// The files of renamed or deleted tests in the same source file, if this check has no file.
+    orphans: Vec<OrphanedOrder>,
     place: Option<super::TestPlace>,
     /// Whether a failure may write the regression file. Otherwise that file is only tried.
     pub may_save: bool,
@@ -65,6 +68,7 @@ impl TestCheck {
                 .then(|| project.join(directory).join(format!("{stem}.schedule"))),
             stem,
             adopted_file: None,
+            orphans: Vec::new(),
             place: None,
             may_save: true,
         }
@@ -74,8 +78,24 @@ impl TestCheck {
     /// file that was saved from that place under another name.
     pub fn set_place(&mut self, place: super::TestPlace) {
         let missing = self.regression_file.as_ref().filter(|path| !path.exists());
-        self.adopted_file = missing.and_then(|path| place.find_order(path.parent()?));
+        if let Some(directory) = missing.and_then(|path| path.parent()) {
+            self.adopted_file = place.find_order(directory);
+            if self.adopted_file.is_none() {
+                self.orphans = place.find_orphans(directory);
+            }
+        }
         self.place = Some(place);
+    }
+
+    /// Returns the path of the regression file, if the check can have one.
+    pub fn regression_file(&self) -> Option<&Path> {
+        self.regression_file.as_deref()
+    }
+
+    /// Iterates over the regression files that this check may have had before its test was renamed. Each comes
+    /// with the name in it that the source file no longer has.
+    pub fn orphans(&self) -> impl Iterator<Item = (&Path, &str)> {
+        self.orphans.iter().map(|it| (&*it.path, &*it.missing_name))
     }
 
     /// Returns whether the check tries a regression file that has another name than its own.
@@ -87,23 +107,35 @@ impl TestCheck {
     /// order `saved`. Returns the new path if it has done so.
     fn take_over(&self, saved: &SavedOrder) -> Option<String> {
         let adopted = self.adopted_file.as_ref()?;
-        let own = self.regression_file.as_ref()?;
+        let own = self.save_as_own(saved)?;
+        // A file that remains does no harm, since a check prefers the one with its own name.
+        let _ = fs::remove_file(adopted);
+        Some(own.display().to_string())
+    }
+
+    /// Updates the headers of the regression file `saved`, if the user has given it the name of this check.
+    fn accept_renamed(&self, saved: &SavedOrder) {
+        let owner = saved_order::text_of(&saved.file.conditions, "test");
+        if self.adopted_file.is_none() && owner.is_some_and(|name| name != self.stem) {
+            self.save_as_own(saved);
+        }
+    }
+
+    /// Writes the order `saved` to the regression file of this check, with the headers that name the check as
+    /// its owner. Returns the path if it has done so.
+    fn save_as_own(&self, saved: &SavedOrder) -> Option<&Path> {
+        let own = self.regression_file.as_deref()?;
         // With the variable, `saved` can be another order, and the user may run that command again.
         if !self.may_save || replay_path().is_some() {
             return None;
         }
         let mut order = saved.file.clone();
         order.title = self.stem.as_str().into();
-        let headers = self.conditions();
-        for (name, value) in &mut order.conditions {
-            if let Some(own) = saved_order::text_of(&headers, name) {
-                own.clone_into(value);
-            }
-        }
+        let headers = &mut order.conditions;
+        headers.retain(|(name, _)| name != "test" && !super::TestPlace::has_header(name));
+        headers.extend(self.conditions());
         file::replace(own, order.to_string().as_bytes(), Access::Default).ok()?;
-        // A file that remains does no harm, since a check prefers the one with its own name.
-        let _ = fs::remove_file(adopted);
-        Some(own.display().to_string())
+        Some(own)
     }
 
     /// Returns the name of the check as a part of a file name.
@@ -322,6 +354,9 @@ impl Checker<'_> {
                 );
             }
         };
+        if let Some(test) = &self.config.test {
+            test.accept_renamed(&saved);
+        }
         let mut config = self.config.clone();
         config.replay(Arc::clone(&saved));
         let search = suite::search_alone(&config, selected, self.progress, &|_, _| {});

@@ -44,7 +44,9 @@ def identify_next_check(title: str) -> list[str]:
     options = [f"--test-name={name}", f"--test-command={command()}"]
     file, _, name_in_file = _current().partition("::")
     if name_in_file:
-        options += [f"--test-file={file}", f"--test-id={_digest(name_in_file)} {number}"]
+        # By the names of its class and function, the command notices that a test was renamed.
+        names = name_in_file.partition("[")[0]
+        options += [f"--test-file={file}", f"--test-id={names} {_digest(name_in_file)} {number}"]
     return options
 
 

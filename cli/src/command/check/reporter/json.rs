@@ -105,6 +105,10 @@ impl Reporter for Json<'_> {
         if self.config.has_altered_search {
             self.output.json(&reminder::of_altered_search())?;
         }
+        let test = &self.config.options.test;
+        for reminder in test.iter().flat_map(reminder::of_orphans) {
+            self.output.json(&reminder)?;
+        }
         let mut tally = Tally::default();
         for case in report.files.iter().flat_map(|file| &file.cases) {
             count(case, &mut tally);

@@ -1,10 +1,11 @@
 //! Tells the user of a test suite that a test guards less than it seems to. The packages for Rust, Python
 //! and Node.js show the text of such a *reminder* even if the test passes, as late as their runner allows.
 
-use std::path;
+use std::path::{self, Path};
 
 use rowlock_pipeline::report::saved_order::{Obstacle, OrderResult, TriedOrder};
 use rowlock_pipeline::report::text::shell_word;
+use rowlock_pipeline::run::TestCheck;
 use rowlock_pipeline::run::test_options::VARIABLE;
 use serde_json::json;
 
@@ -21,6 +22,25 @@ pub(super) fn of_altered_search() -> String {
     ))
 }
 
+/// Returns `file` as a word of a shell command. The user's shell need not be in the working directory of the check.
+fn argument(file: &Path) -> Option<String> {
+    Some(shell_word(&path::absolute(file).ok()?.to_string_lossy()))
+}
+
+/// Returns the JSON line for each regression file that no test uses, and that may have belonged to `test`.
+pub(super) fn of_orphans(test: &TestCheck) -> impl Iterator<Item = String> {
+    test.orphans().filter_map(|(file, name)| {
+        // After a failure, the check has a file of its own, which the old one must not replace.
+        let own = argument(test.regression_file().filter(|path| !path.exists())?)?;
+        let file = argument(file)?;
+        Some(line(&format!(
+            "a regression file guards nothing, because the source file of its test no longer has `{name}`\n  \
+             to use it, if this is that test under a new name: mv {file} {own}\n  \
+             to delete it: rm {file}"
+        )))
+    })
+}
+
 /// Returns the JSON line of the reminder that the result of `order` calls for, if any. `test_command`
 /// runs the test again.
 pub(super) fn of_order(order: &TriedOrder, test_command: &str) -> Option<String> {
@@ -30,9 +50,7 @@ pub(super) fn of_order(order: &TriedOrder, test_command: &str) -> Option<String>
     if !order.is_regression || order.is_renewed {
         return None;
     }
-    // The user's shell need not be in the working directory of the check.
-    let file = path::absolute(&order.file).ok()?;
-    let file = shell_word(&file.to_string_lossy());
+    let file = argument(Path::new(&order.file))?;
     let reason = &order.reason;
     Some(line(&match obstacle {
         // The file may be sound, for example if a slow machine has caused a timeout.
