@@ -154,12 +154,13 @@ pub(crate) struct Connection {
     /// Whether the client is gone, but its session still holds a transaction or a lock. Closing the
     /// session would release that, so the caller chooses when it happens.
     pub(super) awaits_close: bool,
-    /// Whether the program has exited without closing the connection, unless that exit is
+    /// Whether the connection has lasted until the step in which the program has exited, unless that exit is
     /// [like a crash](rowlock_program::Exit::is_like_crash).
-    pub(super) is_left_open: bool,
+    pub(super) ends_at_exit: bool,
     /// Who has closed the program's socket, once the program has exited.
     pub(super) closer: rowlock_program::Closer,
-    pub(super) is_closed_by_interpreter: bool,
+    /// Whether the client has sent PostgreSQL's `Terminate` or MySQL's `COM_QUIT`.
+    pub(super) has_goodbye: bool,
     pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.
     pub(super) is_in_pipeline: bool,

@@ -8,6 +8,7 @@ use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
 use rowlock_model::{DbError, Dialect, ErrorClass, Outcome, QueryResult, Value, sql_text};
 use rowlock_program::ConnectionId;
+use rowlock_program::Ending;
 use rowlock_program::sqlite::StopRules;
 use rowlock_scenarios::replay::deadlines::{Timeouts, can_scale};
 use rowlock_scenarios::script::PropertyEvent;
@@ -79,6 +80,8 @@ pub(crate) enum Observation {
     /// A process has finished, but still holds a lock or an open transaction. The string is a
     /// message that names the process and the resource.
     Leak(usize, String),
+    /// A program has exited with a lock in a session that it [may have closed](Ending::Unclear) itself.
+    PossibleLeak(usize),
     /// The server has rejected a step of this process's script as invalid SQL, and the step does
     /// not handle that error. The other fields are the error and a message for the user.
     InvalidSql(usize, DbError, String),
@@ -543,20 +546,19 @@ impl<'a> Execution<'a> {
         self.record(choice, Arc::clone(&actor), None);
         // The locks that survive a rollback are the session-level ones.
         let connection = &mut self.connections[at];
-        if connection.is_left_open
+        let ending = Ending::new(connection.closer, connection.has_goodbye);
+        if connection.ends_at_exit
+            && ending != Ending::Closed
             && connection.is_ready()
             && connection.roll_back()
             && let Some(resource) = self.database.dbms.held_resource(self, at)?
         {
             let detail = format!("{actor} has finished but still holds {resource}");
             let process = self.connections[at].process;
-            let ending = rowlock_program::Ending::new(self.connections[at].closer, false);
-            if ending == rowlock_program::Ending::Unclear && self.policy.awaits_late_close {
-                self.histories
-                    .leave_out(rowlock_model::leftover::Leftover::possible_leak());
-            } else {
-                self.observations.push(Observation::Leak(process, detail));
-            }
+            self.observations.push(match ending {
+                Ending::Unclear => Observation::PossibleLeak(process),
+                _ => Observation::Leak(process, detail),
+            });
         }
         self.close_backend(at)?;
         self.settle()

@@ -557,12 +557,10 @@ impl Execution<'_> {
             let connection = &mut self.connections[at];
             connection.has_finished |= !reaction.responses.is_empty();
             // The bytes that came with the exit may still turn out to close the connection.
-            connection.is_left_open |=
+            connection.ends_at_exit |=
                 reaction.exit.is_some() && !has_crashed && !connection.is_orphan;
             if let Some(closer) = reaction.closers.get(&connection.peer) {
                 connection.closer = *closer;
-                connection.is_closed_by_interpreter =
-                    rowlock_program::Ending::new(*closer, true) != rowlock_program::Ending::Closed;
             }
             connection.is_orphan |=
                 reaction.exit.is_some() || reaction.closed.contains(&connection.peer);
@@ -661,7 +659,7 @@ impl Execution<'_> {
             }
             Incoming::End => {
                 let is_open = !connection.is_orphan;
-                connection.is_left_open &= connection.is_closed_by_interpreter;
+                connection.has_goodbye = true;
                 connection.abandon();
                 if is_open {
                     self.feed(process, Input::Close(peer), true)?;

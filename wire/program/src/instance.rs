@@ -214,7 +214,7 @@ impl Instance {
             records_event_writes: unclear_lines.is_some(),
             may_freeze: matches!(origin, Origin::Candidate(_)),
             records_go_stacks: environment.is_some() || stack_logger.is_some(),
-            watches_interpreters: http.is_none(),
+            watches_closes: http.is_none(),
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();

@@ -94,8 +94,8 @@ pub struct Config {
     /// Whether to record the stack from which a Go process writes to a socket, for
     /// [`Supervisor::go_stack`]. This has no effect unless another setting needs a supervisor.
     pub records_go_stacks: bool,
-    /// Whether to record [`Usage::ports_at_shutdown`]. This has no effect unless another setting needs a supervisor.
-    pub watches_interpreters: bool,
+    /// Whether to record the [`Supervisor::closers`]. This needs `network`.
+    pub watches_closes: bool,
 }
 
 impl Config {

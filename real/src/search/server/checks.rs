@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_episodes::testbed::ViolatedQuery;
 use rowlock_model::fault::NO_JOB_IS_LOST;
 use rowlock_model::finding::{Finding, FindingKind};
-use rowlock_model::leftover::LeftoverKind;
+use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::redact;
 use rowlock_model::{ErrorClass, Guarantee, Property, QueryResult, Row, Value};
 use rowlock_oracle::{Access, Oracle, Run};
@@ -263,6 +263,13 @@ impl<'a> Checks<'a> {
                 Observation::Leak(process, detail) => {
                     if !self.would_hide_failure(run, process)? {
                         self.report(Guarantee::NoLeak.into(), detail);
+                    }
+                }
+                Observation::PossibleLeak(process) => {
+                    if self.is_checked(&Guarantee::NoLeak.into())
+                        && !self.would_hide_failure(run, process)?
+                    {
+                        run.histories.leave_out(Leftover::possible_leak());
                     }
                 }
                 // While a counterexample is confirmed, invalid SQL is reported as a difference from

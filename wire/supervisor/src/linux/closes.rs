@@ -44,7 +44,7 @@ impl State {
     /// Notes `call` if it connects a socket to the database, or closes such a socket. At the first connection
     /// of a process, returns the answer that makes it stop at [`CALLS`], and then repeat the call.
     pub(super) fn watch_closes(&mut self, call: &Call) -> nix::Result<Option<Answer>> {
-        if !self.config.watches_interpreters {
+        if !self.config.watches_closes {
             return Ok(None);
         }
         let process = self.thread(call.tid).process;

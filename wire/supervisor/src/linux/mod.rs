@@ -418,10 +418,10 @@ impl Supervisor {
     }
 
     /// Returns who has closed each of the program's closed connections to its database, by the local port.
-    /// Returns `None` without [`Config::watches_interpreters`], or if the address of the database is unknown.
+    /// Returns `None` without [`Config::watches_closes`], or if the address of the database is unknown.
     pub fn closers(&self) -> Option<BTreeMap<u16, Closer>> {
         let state = lock(&self.state);
-        let is_watching = state.config.watches_interpreters && state.config.network.is_some();
+        let is_watching = state.config.watches_closes && state.config.network.is_some();
         is_watching.then(|| state.closes.by_port.clone())
     }
 

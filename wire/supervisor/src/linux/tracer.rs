@@ -167,7 +167,7 @@ pub(super) struct Thread {
     pub(super) scratch: Option<u64>,
     /// The address of the clock page, if this thread has loaded the program of its process.
     pub(super) clock_page: Option<u64>,
-    /// Whether this thread has loaded Python, and the supervisor is to [watch](Config::watches_interpreters) for its
+    /// Whether this thread has loaded Python, and the supervisor is to [watch](Config::watches_closes) for its
     /// shutdown. A forked child is not watched, because it usually exits without one.
     pub(super) is_interpreter: bool,
     /// Whether this thread has created the second thread of Node.js, and has yet to make its process stop at
@@ -493,7 +493,7 @@ impl State {
         self.thread(tid).pending = None;
         self.thread(tid).scratch = None;
         self.thread(tid).clock_page = None;
-        self.thread(tid).is_interpreter = self.config.watches_interpreters && is_python(tid);
+        self.thread(tid).is_interpreter = self.config.watches_closes && is_python(tid);
         self.thread(tid).scheduling = Scheduling::Free;
         if self.config.environment.is_some() || self.config.has_virtual_timers {
             self.patch_auxiliary_vector(tid)?;
