@@ -402,8 +402,9 @@ def differences(name: str, old: Result, new: Result) -> Iterator[str]:
             yield f"{key}: {old[key]} -> {new[key]}"
     if name in CHECKS["marks"]["nondeterministic"]:
         return
-    if "histories" in old and "histories" in new and old["histories"] != new["histories"]:
-        yield f"histories: {old['histories']} -> {new['histories']}"
+    # A baseline without a digest does not show that the runs are the same.
+    if "histories" in new and old.get("histories") != new["histories"]:
+        yield f"histories: {old.get('histories', 'not recorded')} -> {new['histories']}"
     for fault in old["table"] | new["table"]:
         before, after = (result["table"].get(fault, "no row") for result in (old, new))
         if before != after:
