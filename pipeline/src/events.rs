@@ -343,7 +343,9 @@ mod tests {
             has_break: !written.ends_with('~'),
         };
         let text = line.parts.concat();
-        let leftover = misread_line(&[pattern], &[&text], &BTreeSet::from([line]))?;
+        let whole = Regex::new(&format!("^{}$", expression_of(pattern))).unwrap();
+        let unmatched = Vec::from_iter(Some(text.as_str()).filter(|it| !whole.is_match(it)));
+        let leftover = misread_line(&[pattern], &unmatched, &BTreeSet::from([line]))?;
         Some(leftover.reason()?.to_string())
     }
 

@@ -151,7 +151,8 @@ impl Change {
             return None;
         }
         let cancels = match (&self.action, &later.action) {
-            (Drop, Create(_)) | (Delete(_), Insert(_)) => return Some(Reversal::Completes),
+            // An object that is dropped twice has been created in between, although its name was not visible.
+            (Drop, Create(_) | Drop) | (Delete(_), Insert(_)) => return Some(Reversal::Completes),
             // A type is replaced as a whole in order to take back a value that was added to it.
             (Action::Other, Drop | Rename { .. }) => return Some(Reversal::Completes),
             (Create(_), Drop) => true,

@@ -129,6 +129,7 @@ fn an_attribute_that_is_overwritten_without_a_use_shows_an_undo_script() {
         ALTER TABLE t ALTER a SET DEFAULT 0; ALTER TABLE t ALTER a SET NOT NULL; ALTER TABLE t ALTER a DROP DEFAULT; ALTER TABLE t ALTER a DROP NOT NULL => a
         ALTER TABLE t ALTER a TYPE bigint USING a::bigint; ALTER TABLE t ALTER a SET DATA TYPE int => a
         CREATE TABLE t (a int) <next> ALTER TABLE t ALTER a TYPE text; ALTER TABLE t ALTER a TYPE integer USING a::int => a
+        ALTER TABLE t ALTER a DROP NOT NULL; ALTER TABLE t ADD CONSTRAINT c NOT NULL a => a
         ALTER TABLE t DISABLE TRIGGER g; ALTER TABLE t ENABLE TRIGGER g => g
         ALTER TABLE t ENABLE ROW LEVEL SECURITY; ALTER TABLE t DISABLE ROW LEVEL SECURITY => t
         ALTER TABLE t ALTER CONSTRAINT c DEFERRABLE; ALTER TABLE t ALTER CONSTRAINT c NOT DEFERRABLE => c
@@ -216,6 +217,7 @@ fn a_heading_counts_only_with_an_effect() {
         "DROP INDEX i;<br>-- Down<br>CREATE INDEX i ON t (a) => i
         DROP TRIGGER g ON t;<br>-- !Downs<br>-- Bring it back.<br>CREATE TRIGGER g AFTER UPDATE ON t EXECUTE FUNCTION f() => g
         ALTER TYPE e ADD VALUE 'b';<br>-- Down<br>-- Replace the type.<br>CREATE TYPE old AS ENUM ('a'); DROP TYPE e => e
+        ALTER TABLE t DROP CONSTRAINT t_check, ADD CHECK ((a > b));<br>-- Down<br>-- The old rule.<br>ALTER TABLE t DROP CONSTRAINT t_check => t_check
         UPDATE t SET a = a * 2;<br>-- Undo<br>BEGIN; UPDATE t SET a = a / 2 => -- Down
         SELECT install();<br>-- Undo:<br>SELECT uninstall() => -- Down
         CREATE TABLE t (a int);<br>-- Rollback:<br>-- none needed<br>UPDATE t SET a = 1 =>

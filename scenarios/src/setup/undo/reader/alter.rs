@@ -173,6 +173,10 @@ fn part_at(statement: &Statement<'_>, object: &Object, at: usize) -> Option<(Obj
 /// Reads what follows the `ADD` of a clause.
 fn added(statement: &Statement<'_>, table: &Object, clause: Range<usize>) -> Option<Change> {
     let at = clause.start;
+    if statement.is(at, &["constraint"]) && statement.is_phrase(at + 2, &["not", "null"]) {
+        let column = table.part(Kind::Column, name(statement, at + 4)?);
+        return setting(statement, column, at + 2..at + 4);
+    }
     if !begins_key(statement, at) {
         let column = column(statement, skip_modifiers(statement, at)..clause.end)?;
         return Some(Change {
