@@ -23,10 +23,6 @@ pub(crate) struct Activity {
     pub(crate) may_have_contention: bool,
     /// Whether a program on SQLite has read the time of day.
     pub(crate) has_read_clock: bool,
-    /// Whether the sleep of a program on SQLite may have advanced the clock of another one.
-    pub(crate) has_synchronized_clocks: bool,
-    /// Whether a program on SQLite has changed another file, such as a lock file.
-    pub(crate) has_changed_file: bool,
     /// The processes that have sent a statement.
     pub(crate) active: BTreeSet<usize>,
     /// The HTTP requests that the application has accepted, as opposed to answering with an error
@@ -70,8 +66,6 @@ impl Activity {
         self.may_have_written |= later.may_have_written;
         self.may_have_contention |= later.may_have_contention;
         self.has_read_clock |= later.has_read_clock;
-        self.has_synchronized_clocks |= later.has_synchronized_clocks;
-        self.has_changed_file |= later.has_changed_file;
         self.active.extend(later.active);
         self.accepted.extend(later.accepted);
         self.occurred.extend(later.occurred);
@@ -166,8 +160,6 @@ mod tests {
         steps.record(0, "insert".into(), None);
         Activity {
             has_read_clock: true,
-            has_synchronized_clocks: true,
-            has_changed_file: true,
             has_sent_write: true,
             may_have_written: true,
             may_have_contention: true,

@@ -106,6 +106,34 @@ def test_a_lease_expires_only_when_its_time_has_passed(tmp_path, arguments, expe
     assert status == ("TWICE" in expected), report
 
 
+LOCK_FILE = """
+import os, sqlite3, sys, time
+
+db = sqlite3.connect(os.environ["DATABASE_PATH"], isolation_level=None)
+lock = os.environ["DATABASE_PATH"] + ".lock"
+time.sleep(60)
+try:
+    os.close(os.open(lock, os.O_CREAT | os.O_EXCL))
+except FileExistsError:
+    if time.time() - os.path.getctime(lock) < 30:
+        sys.exit()
+for (job,) in db.execute("SELECT id FROM job").fetchall():
+    os.write(3, b"handled\\n")
+    db.execute("DELETE FROM job WHERE id = ?", [job])
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("options", "status"), [("--faults none", 0), ("", 1)])
+def test_a_lock_file_becomes_stale_only_with_a_delay(tmp_path, options, status):
+    (tmp_path / "schema.sql").write_text("CREATE TABLE job (id int); INSERT INTO job VALUES (1)")
+    (tmp_path / "jobs.py").write_text(LOCK_FILE)
+    command = [find_binary(), "run", "--on", "sqlite", "--setup", "schema.sql", *options.split()]
+    command += ["--at-most-once", "handled", "--", sys.executable, "-S", "jobs.py"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == status, result.stdout + result.stderr
+
+
 GIVES_UP_WHEN_LOCKED = """
 import os, sqlite3, time
 

@@ -164,9 +164,6 @@ impl SearchResult {
         if is_unseeded && results.options.test.is_none() {
             exploration.add_leftovers([Leftover::real_environment()]);
         }
-        if results.options.test.is_none() {
-            scope::state_time_on_sqlite(&results.search.activity, &mut exploration);
-        }
         let watch = runner.watch.as_ref();
         let moves = exploration.violations().filter_map(|violation| {
             let moves = SavedMoves::new(results.order_of(violation)?, &runner.policy);

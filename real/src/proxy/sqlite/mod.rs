@@ -400,9 +400,6 @@ impl Execution<'_> {
         }
         for process in 0..self.members.len() {
             let instance = self.members[process].instance_mut();
-            self.activity.has_changed_file |= instance
-                .as_ref()
-                .is_some_and(|it| !it.changed_files().is_empty());
             let mut step = FileStep {
                 process,
                 statements: instance.map_or(Vec::new(), Instance::sqlite_statements),
@@ -417,7 +414,6 @@ impl Execution<'_> {
             self.note_hidden_accesses(&step);
             self.activity.has_sent_write |= step.accesses.has_write_locked;
             self.activity.has_read_clock |= step.accesses.has_read_clock;
-            self.activity.has_synchronized_clocks |= step.accesses.has_synchronized_clocks;
             self.activity.may_have_written |= !step.changes.is_empty();
             self.record_file_step(&step);
             if let Some(file) = &mut self.file {

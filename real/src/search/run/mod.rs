@@ -9,6 +9,7 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::finding::Finding;
@@ -237,14 +238,21 @@ pub(crate) enum Prefix<'a> {
     /// [gained](rowlock_episodes::programs::likeness::is_added) statements such as `SET`, each of which is
     /// sent just before the next move of its process.
     Saved(&'a [(usize, Move)], &'a [Event]),
+    /// Like `Exact`, but the process that has had this stall seems to start later by as much instead. Any
+    /// deadline that it has written before the stall thus keeps its distance from the other clocks.
+    WithoutStall(&'a [(usize, Move)], Stall),
+    /// Like `Exact`, but no property is checked, so the run goes on to its end.
+    Unchecked(&'a [(usize, Move)]),
 }
 
 impl<'a> Prefix<'a> {
     pub(crate) fn moves(self) -> &'a [(usize, Move)] {
         match self {
-            Prefix::Exact(moves) | Prefix::BeforeRewriting(moves) | Prefix::Saved(moves, _) => {
-                moves
-            }
+            Prefix::Exact(moves)
+            | Prefix::BeforeRewriting(moves)
+            | Prefix::Saved(moves, _)
+            | Prefix::WithoutStall(moves, _)
+            | Prefix::Unchecked(moves) => moves,
         }
     }
 }
@@ -263,6 +271,22 @@ pub(crate) enum Completion {
     Unfinished(String),
 }
 
+/// The time that has passed for other programs on SQLite while one process could have run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stall {
+    pub(crate) process: usize,
+    pub(crate) length: Duration,
+}
+
+/// Identifies a changed row in all runs that take the same course.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RowName {
+    /// A row of the setup, by its table and its first value.
+    Initial(Arc<str>, Value),
+    /// A new row, whose key may depend on the clock, by the number of rows inserted before it.
+    Inserted(usize),
+}
+
 /// The result of a concurrent run.
 #[derive(Debug, Default)]
 pub(crate) struct RunRecord {
@@ -274,6 +298,12 @@ pub(crate) struct RunRecord {
     pub(crate) completion: Completion,
     /// Whether a job was handled again after a fault, which the contract of a job queue allows.
     pub(crate) has_repetition: bool,
+    /// The stalls of the programs on SQLite that may have held a lease.
+    pub(crate) stalls: Vec<Stall>,
+    /// The one of those stalls without which the violations of the run do not occur. The search fills it in.
+    pub(crate) needed_stall: Option<Stall>,
+    /// The rows that programs on SQLite have changed, in order.
+    pub(crate) changed_rows: Vec<RowName>,
     pub(crate) events: Vec<Event>,
     /// The violations that can be detected without a comparison with the serial runs, such as a
     /// leaked lock.

@@ -58,6 +58,8 @@ pub(crate) struct Checks<'a> {
     /// Whether the search has injected a fault into the run. A search has only one job, so that excuses
     /// any later repetition under the contract of a job queue.
     pub(crate) has_fault: bool,
+    /// Whether violations are ignored, because the run has had a delay that is not allowed.
+    pub(crate) is_suspended: bool,
     /// Whether a fault or a [stall](Stalls) has excused a repetition.
     pub(crate) has_repetition: bool,
     /// The latest such repetition, with the number of its job.
@@ -102,6 +104,7 @@ impl<'a> Checks<'a> {
             start,
             failed: None,
             has_fault: false,
+            is_suspended: false,
             has_repetition: false,
             repetition: None,
             handled_job: None,
@@ -125,7 +128,7 @@ impl<'a> Checks<'a> {
     }
 
     fn report(&mut self, property: Property, detail: String) {
-        if self.breach.is_some() || !self.is_checked(&property) {
+        if self.breach.is_some() || self.is_suspended || !self.is_checked(&property) {
             return;
         }
         let kind = match property {
@@ -236,7 +239,8 @@ impl<'a> Checks<'a> {
                     let stalls = run.listeners.get_mut::<Stalls>().filter(|_| is_job);
                     // A stall is a delay, but nothing can expire unless a program reads the clock.
                     let is_delayed = stalls.is_some_and(|stalls| stalls.add_report(process))
-                        && run.activity.has_read_clock;
+                        && run.activity.has_read_clock
+                        && run.policy.wakeups.is_some();
                     if is_job && (self.has_fault || is_delayed) {
                         self.has_repetition |= result != MonitorResult::Ok;
                     } else {

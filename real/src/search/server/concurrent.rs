@@ -71,12 +71,7 @@ impl Execution<'_> {
     pub(crate) fn perform(&mut self, chosen: Move) -> Result<(), Halt> {
         match chosen {
             Move::Release(at) => self.release(at),
-            Move::Proceed(process, at) => {
-                self.with_listener(|stalls: &mut Stalls, run| {
-                    stalls.before_step(process, |other| run.due_time(other))
-                });
-                self.proceed(process, at)
-            }
+            Move::Proceed(process, at) => self.proceed_with_stalls(process, at),
             Move::Disconnect(at) => self.disconnect(at),
             Move::Local(process) => self.run_local_step(process, true),
             Move::Receive(process, at) => {
@@ -216,12 +211,15 @@ pub(super) fn follow(
     let limits = plan.options.limits;
     let mut prefix = plan.prefix.moves();
     let lacks_added_statements = matches!(plan.prefix, Prefix::BeforeRewriting(_));
+    if let (Prefix::WithoutStall(_, stall), Some(file)) = (plan.prefix, &run.file) {
+        let mut scheduler = file.scheduled.scheduler();
+        scheduler.give_head_start(stall.process, stall.length);
+    }
+    checks.is_suspended = matches!(plan.prefix, Prefix::Unchecked(_));
     run.start_processes(case)?;
     run.take_step(None);
     if run.file.is_some() {
-        if case.has_contract() && plan.options.wakeups.is_some() {
-            run.listeners.attach(Stalls::default());
-        }
+        run.listeners.attach(Stalls::default());
         run.listeners.attach(FileTracker::new(case));
     }
     let mut current = enabled_moves(case, run);
@@ -366,6 +364,13 @@ pub(super) fn follow(
 pub(super) fn complete(run: &mut Execution<'_>, record: &mut RunRecord) {
     record.activity = std::mem::take(&mut run.activity);
     let activity = &mut record.activity;
+    // Nothing can expire unless a program reads the clock.
+    if let Some(stalls) = run.listeners.get_mut::<Stalls>()
+        && activity.has_read_clock
+    {
+        record.stalls = stalls.of_writers();
+        record.changed_rows = std::mem::take(&mut stalls.changed_rows);
+    }
     if run.has_timed_cycle {
         activity.add_gap(
             LeftoverKind::Uncontrolled,

@@ -10,6 +10,7 @@ use rowlock_oracle::Judgment;
 use rowlock_oracle::windows::Symptoms;
 use rowlock_scenarios::Case;
 
+use super::stalls;
 use crate::search::run::{Breach, Order, RunRecord};
 
 /// An order that has had a violation in one run.
@@ -21,6 +22,8 @@ pub(super) struct Counterexample {
     /// the violation has no finding, like that of a property that the user has stated.
     pub(super) symptoms: Option<Symptoms>,
     pub(super) order: Order,
+    /// Says which delay the order amounts to, if the violation needs it. The detail of the violation ends with this text.
+    pub(super) needed_delay: Option<String>,
     /// The statement at which the race begins, if this counterexample was chosen to show one
     /// located race. The step numbers in it are indexes into `order`.
     pub(super) window_start: Option<WindowStart>,
@@ -83,8 +86,11 @@ impl Counterexample {
             if let Some(judgment) = judgment {
                 judgment.contrast.add_to(&mut violation);
             }
+            let needed_delay = run.needed_stall.map(|stall| stalls::describe(case, stall));
+            violation.detail.extend(needed_delay.as_deref());
             Counterexample {
                 violation,
+                needed_delay,
                 symptoms: breach.finding.map(|finding| Symptoms {
                     finding,
                     has_failed,

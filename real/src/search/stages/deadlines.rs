@@ -66,7 +66,7 @@ pub(crate) fn find_expiry(
     let mut starts = vec![vec![(0, Move::Proceed(0, 0))]];
     let mut groups = BTreeSet::from([&processes[0].group]);
     while let Some(start) = starts.pop() {
-        let serial = run(runner, options, &start)?;
+        let serial = run(runner, options, Prefix::Exact(&start))?;
         let mut affected = BTreeSet::new();
         let first_moves = possible_work(&serial.path.start).into_iter();
         let of_new_groups = first_moves.filter(|(at, _)| groups.insert(&processes[*at].group));
@@ -74,7 +74,7 @@ pub(crate) fn find_expiry(
         for (length, order) in pauses(&serial.path) {
             let is_serial = serial.path.order().starts_with(&order);
             let paused = (!is_serial)
-                .then(|| run(runner, options, &order))
+                .then(|| run(runner, options, Prefix::Exact(&order)))
                 .transpose()?;
             let mut pause = Pause {
                 runner,
@@ -109,12 +109,15 @@ impl Pause<'_> {
         let case = self.options.case;
         let short_ms = case.bounds.max_delay_ms;
         let long_ms = Expiry::longest_trial_ms(short_ms);
+        let mut expiry = known;
+        if known < Expiry::WithinMaxDelay && self.expires_in_stall()? {
+            expiry = Expiry::WithinMaxDelay;
+        }
         let long = self.delayed(long_ms)?;
         if are_alike(usual, &long) && usual.final_values == long.final_values {
-            return Ok(known);
+            return Ok(expiry);
         }
         let short = self.delayed(short_ms)?;
-        let mut expiry = known;
         if !are_alike(usual, &short) || self.switches_value(0, [usual, &short, &long])? {
             expiry = expiry.max(Expiry::WithinMaxDelay);
         }
@@ -135,6 +138,23 @@ impl Pause<'_> {
             }
         }
         Ok(expiry)
+    }
+
+    /// Returns whether something expires even in the usual run, because the others sleep during the pause.
+    /// A delay then changes nothing more.
+    fn expires_in_stall(&mut self) -> Result<bool, Halt> {
+        let order = self.usual.path.order();
+        for stall in &self.usual.stalls {
+            let control = run(
+                self.runner,
+                self.options,
+                Prefix::WithoutStall(&order, *stall),
+            )?;
+            if !are_alike(self.usual, &control) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether a deadline between the delays of the first two `runs` has [switched a
@@ -192,7 +212,7 @@ impl Pause<'_> {
                 case,
                 ..*self.options
             },
-            &order,
+            Prefix::Exact(&order),
         )
     }
 }
@@ -200,12 +220,12 @@ impl Pause<'_> {
 fn run(
     runner: &mut dyn Runner,
     options: &SearchOptions<'_>,
-    order: &[(usize, Move)],
+    prefix: Prefix<'_>,
 ) -> Result<RunRecord, Halt> {
     let plan = RunPlan {
         options,
         oracle: None,
-        prefix: Prefix::Exact(order),
+        prefix,
         processes: Processes::Unrecorded,
         is_traced: false,
     };
@@ -213,8 +233,9 @@ fn run(
 }
 
 /// Returns the points of a run at which to try a delay: its start, since the setup may have stored a
-/// deadline, and the end of each step that commits. Each point is the number of steps before it. It
-/// comes with an order that has those steps, and then switches to another process if there is one.
+/// deadline, and the end of each step that commits or may have taken a lock file. Each point is the number
+/// of steps before it. It comes with an order that has those steps, and then switches to another process
+/// if there is one.
 fn pauses(path: &Path) -> Vec<(usize, Order)> {
     let mut pauses = vec![(0, Order::new())];
     let mut enabled = path.start.clone();
@@ -225,7 +246,7 @@ fn pauses(path: &Path) -> Vec<(usize, Order)> {
             enabled[*process] = moves.clone();
         }
         let work = possible_work(&enabled);
-        if step.footprint.may_commit() && !work.is_empty() {
+        if (step.footprint.may_commit() || step.footprint.is_global) && !work.is_empty() {
             let other = work.into_iter().find(|(at, _)| *at != step.choice.0);
             pauses.push((order.len(), order.iter().copied().chain(other).collect()));
         }
@@ -245,7 +266,7 @@ fn work(
 }
 
 /// Returns whether the programs have behaved alike in two runs, apart from the values that they write.
-fn are_alike(a: &RunRecord, b: &RunRecord) -> bool {
+pub(super) fn are_alike(a: &RunRecord, b: &RunRecord) -> bool {
     work(a, |_| true) == work(b, |_| true)
         && a.answers == b.answers
         && a.breaches.len() == b.breaches.len()

@@ -122,7 +122,12 @@ impl FaultParts {
     }
 
     pub(super) fn add_run(&mut self, run: &RunRecord) {
-        let kinds = kinds_in(&run.path.order());
+        let mut order = run.path.order();
+        order.extend(
+            run.needed_stall
+                .map(|it| (it.process, Move::Delay(it.length))),
+        );
+        let kinds = kinds_in(&order);
         let table = &mut self.seen.table;
         // If one of several faults repeats a job by itself, the others are not to blame.
         let is_explained = kinds

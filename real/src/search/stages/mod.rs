@@ -11,7 +11,7 @@
 //!
 //! [`find_violations`] calls the first four. Its caller then derives candidate fixes from each
 //! cause, and tries them. After a pass on SQLite, [`find_expiry`] decides whether the search must be
-//! repeated with a delay.
+//! repeated with a delay. An order can also amount to a delay, which [`stalls`] finds out.
 //!
 //! To derive a cause, stage 3 calls `SearchOptions::explain`. The pipeline sets that to
 //! `rowlock_explorer::explain_observed`, so both backends explain a race with the same code.
@@ -32,6 +32,7 @@ mod reproduce;
 mod results;
 mod search;
 mod serial;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod unfolding;
@@ -96,7 +97,8 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
                 let continues =
                     options.case.has_contract() && results.search.parts.abandon_row(&last.order);
                 // Only one violation is shown, and one without a fault matters most.
-                let has_fault = last.order.iter().any(|(_, chosen)| chosen.is_fault());
+                let has_fault = last.needed_delay.is_some()
+                    || last.order.iter().any(|(_, chosen)| chosen.is_fault());
                 let violation = match results.failed_row.take().filter(|_| has_fault) {
                     Some(earlier) => earlier,
                     None => explain_last(runner, results, last)?,

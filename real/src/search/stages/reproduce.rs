@@ -200,6 +200,7 @@ fn run_traced(
         };
         (options.explain)(&mut violation, &unknown);
     }
+    violation.detail.extend(found.needed_delay.as_deref());
     Ok(Some(violation))
 }
 

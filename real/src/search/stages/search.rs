@@ -26,12 +26,13 @@ use super::counterexample::Counterexample;
 use super::faults::FaultParts;
 use super::pauses::{PausedRuns, promising_orders};
 use super::serial::SerialRuns;
+use super::stalls::StallFilter;
 use super::unfolding::Unfolding;
 use super::variation::diverging_keys;
 use crate::activity::Activity;
-use crate::halt::{Discarded, Halt, Retry};
+use crate::halt::{Halt, Retry};
 use crate::search::options::{Orders, SearchOptions};
-use crate::search::run::{Move, Order, Path, Prefix, Processes, RunPlan, RunRecord, Runner, retry};
+use crate::search::run::{Move, Order, Path, Prefix, RunRecord, Runner};
 
 /// A search of all orders first covers those with at most this many preemptions, for each number in
 /// turn. If a limit stops it later, the verdict can say which bound was completed.
@@ -72,6 +73,7 @@ pub(crate) struct Search<'a> {
     pub(super) pauses: PausedRuns,
     pub(super) unfolding: Unfolding,
     pub(super) parts: FaultParts,
+    stall_filter: StallFilter,
     /// With [`Orders::Promising`], the beginnings of the orders that have yet to be run.
     promising: VecDeque<Order>,
     /// The number of preemption bounds in [`BOUNDS`] for which all orders have been covered.
@@ -107,6 +109,7 @@ impl<'a> Search<'a> {
             pauses: PausedRuns::default(),
             unfolding: Unfolding::new(options.case),
             parts: FaultParts::new(options),
+            stall_filter: StallFilter::default(),
             promising: VecDeque::new(),
             completed_bounds: 0,
             fruitless_runs: 0,
@@ -329,17 +332,10 @@ impl<'a> Search<'a> {
             finishes_jobs: !self.parts.has_unfinished_job(moves),
             ..*self.options
         };
-        let plan = RunPlan {
-            options,
-            oracle: serial.oracle.as_ref(),
-            prefix,
-            processes: Processes::Usual,
-            is_traced: false,
-        };
         runner.check_time_slice()?;
         self.counts.executions += 1;
         let spent = work::spent();
-        let run = retry(runner, Discarded::Run, |runner| runner.run(&plan));
+        let run = self.stall_filter.run(runner, serial, options, prefix);
         self.longest_run = self.longest_run.max(work::spent() - spent);
         (options.on_run)(&self.counts);
         let mut run = run?;

@@ -71,6 +71,11 @@ pub(crate) fn trials() -> Vec<Trial> {
             only_a_comparison_with_the_clock_lets_something_expire,
         ),
         trial("a_delay_is_no_race", a_delay_is_no_race),
+        trial("a_stall_is_a_delay", a_stall_is_a_delay),
+        trial(
+            "a_file_ages_with_the_virtual_clock",
+            a_file_ages_with_the_virtual_clock,
+        ),
         long(trial("read_locks_that_are_kept_deadlock", || {
             let script = format!("PRAGMA locking_mode = EXCLUSIVE | {CLAIM}");
             expect("DELETE", NEVER_TWICE, &[&*script; 2], LOCKED);
@@ -279,6 +284,13 @@ fn only_a_comparison_with_the_clock_lets_something_expire() {
                 delay_ms: 3 * 3_600_000,
             },
         ),
+        (
+            &format!(
+                "SELECT unixepoch() | sleep 60000 | {}",
+                lease("$last", "30")
+            ),
+            Expiry::WithinMaxDelay,
+        ),
         (session, Expiry::BeyondMaxDelay),
         (status, Expiry::WithinMaxDelay),
         (
@@ -316,7 +328,7 @@ fn a_poller_sees_a_lease_expire_while_its_holder_sleeps(journal: &str) {
         journal,
         keys,
         &[script; 2],
-        &["one holder", "(sleep for 25 h)", "can stand still"],
+        &["one holder", "(sleep for 25 h)"],
     );
 }
 
@@ -357,9 +369,34 @@ fn a_read_commutes_only_with_writes_that_it_cannot_see(journal: &str) {
 fn a_file_beside_the_database_does_not_outlive_its_run(journal: &str) {
     let script = "SELECT n FROM u | unless $path.done | UPDATE t SET n = n + 1 | create $path.done";
     expect(journal, NEVER_TWICE, &[script; 2], TWICE);
-    let timed = format!("SELECT unixepoch() | {script}");
-    let expected = ["Violated", "times of files stay real"];
-    expect(journal, NEVER_TWICE, &[&*timed; 2], &expected);
+}
+
+fn a_file_ages_with_the_virtual_clock() {
+    let keys = "never = [{ name = 'wrong', report = 'wrong' }]\nallow_no_contention = true";
+    let script = "sleep 60000 | UPDATE t SET n = 1 | create $path.lock | sleep 7000 | age $path.lock \
+                  | if SELECT 1 WHERE $last <> 7 | report wrong";
+    expect("DELETE", keys, &[script], HOLDS);
+    let other = script.replace("<> 7", "= 7");
+    expect("DELETE", keys, &[&other], &["Violated"]);
+}
+
+fn a_stall_is_a_delay() {
+    let claim = "UPDATE t SET n = unixepoch() + 8 WHERE n < unixepoch() RETURNING n";
+    let holder = |work: &str| format!("if {claim} | report handled | {work} | DELETE FROM t");
+    let quick = holder("SELECT 1");
+    let rival = format!("sleep 10000 | {quick}");
+    let once = "never = [{ name = 'once', report = 'handled', at_most = 1 }]";
+    let punctual = format!("{once}\nbounds = {{ delays = 0 }}");
+    expect("DELETE", &punctual, &[&quick, &rival], HOLDS);
+    let delay = "this needs a delay, in which p0 stands still for 10";
+    expect("DELETE", once, &[&quick, &rival], &["Violated", delay]);
+    let slow = holder("sleep 9500");
+    expect("DELETE", &punctual, &[&slow, &rival], &["Violated"]);
+    // A race needs the order of a stall, but not its time.
+    let racy = format!("INSERT INTO u VALUES (unixepoch()) | {CLAIM}");
+    let late = format!("sleep 10000 | {racy}");
+    let keys = format!("{NEVER_TWICE}\nbounds = {{ delays = 0 }}");
+    expect("DELETE", &keys, &[&racy, &late], TWICE);
 }
 
 fn each_copy_of_a_program_can_be_the_first(journal: &str) {

@@ -11,6 +11,7 @@
 //! | `cursor SQL` | Reads one row on a second connection, which then stays in its transaction |
 //! | `open PATH` | Uses another file than the one in `DATABASE_PATH`, for which `$path` stands |
 //! | `create PATH`, `unless PATH` | Creates a file, or skips the rest of the script if that file exists |
+//! | `age PATH` | Makes `$last` the seconds since that file was modified, or skips the rest of the script if there is none |
 //! | `sleep MS`, `report TEXT` | Sleeps, or reports an event |
 
 use std::io::Write;
@@ -90,6 +91,10 @@ fn run(script: &str) {
             ("create", path) => std::fs::write(path, "").unwrap(),
             ("unless", path) if std::fs::exists(path).unwrap() => return,
             ("unless", _) => {}
+            ("age", path) => match std::fs::metadata(path).and_then(|file| file.modified()) {
+                Ok(time) => last = time.elapsed().unwrap().as_secs() as i64,
+                Err(_) => return,
+            },
             ("sleep", ms) => sleep(ms.parse().unwrap()),
             ("report", text) => {
                 let pipe = std::env::var("ROWLOCK_EVENT_FILE").unwrap();
