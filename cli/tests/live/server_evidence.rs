@@ -36,9 +36,14 @@ fn assert_verdicts(server: &str, cases: &[(String, &str)], code: i32) -> Result<
 fn stale_functions() -> Result<(), Failed> {
     const FUNCTION: &str = "CREATE OR REPLACE FUNCTION logged() RETURNS trigger LANGUAGE plpgsql \
         AS $$ BEGIN INSERT INTO log VALUES (NEW.n); RETURN NEW; END $$";
+    const READER: &str = "CREATE OR REPLACE FUNCTION next_n() RETURNS bigint LANGUAGE plpgsql \
+        AS $$ DECLARE j record; BEGIN SELECT * INTO j FROM job; RETURN j.n + 1; END $$";
+    const LOG: &str = "INSERT INTO log VALUES (1)";
     const RETYPE: &str = "ALTER TABLE job ALTER n TYPE bigint";
     const UPDATE: &str = "UPDATE job SET n = n + 1";
+    // The requests of the migration are separated by `|`.
     let scenario = |request: &str, migration: &str| {
+        let migration = migration.replace('|', r#"" }, { batch = ""#);
         format!(
             r#"
             title = "A column changes its type"
@@ -47,7 +52,7 @@ fn stale_functions() -> Result<(), Failed> {
             allow_no_contention = true
             setup = '''
                 CREATE TABLE job (n int, m int); CREATE TABLE log (n bigint); INSERT INTO job VALUES (0, 0);
-                {FUNCTION};
+                {FUNCTION}; {READER};
                 CREATE TRIGGER logged BEFORE UPDATE ON job FOR EACH ROW EXECUTE FUNCTION logged();
                 CREATE FUNCTION migrate() RETURNS void LANGUAGE plpgsql AS $$ BEGIN {RETYPE}; END $$'''
             process = [
@@ -66,6 +71,35 @@ fn stale_functions() -> Result<(), Failed> {
             "holds",
         ),
         (scenario("INSERT INTO job VALUES (1, 1)", RETYPE), "holds"),
+        (
+            scenario(UPDATE, &format!("{FUNCTION}|{RETYPE}")),
+            "incomplete",
+        ),
+        (
+            scenario(UPDATE, &format!("DROP TRIGGER logged ON job; {RETYPE}")),
+            "holds",
+        ),
+        // The migration fires the trigger itself.
+        (
+            scenario(LOG, &format!("BEGIN|{RETYPE}|{UPDATE}|COMMIT")),
+            "incomplete",
+        ),
+        (
+            scenario(LOG, &format!("{RETYPE}; {UPDATE}; {FUNCTION}")),
+            "incomplete",
+        ),
+        (
+            scenario(LOG, &format!("{RETYPE}; {FUNCTION}; {UPDATE}")),
+            "holds",
+        ),
+        // The request can wait inside the function.
+        (
+            scenario(
+                "INSERT INTO log SELECT next_n()",
+                &format!("BEGIN; {RETYPE}; {READER}|COMMIT"),
+            ),
+            "incomplete",
+        ),
     ];
     assert_verdicts("postgres", &cases, 3)
 }

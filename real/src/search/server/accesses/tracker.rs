@@ -2,7 +2,7 @@
 //! writes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Statement;
@@ -19,6 +19,7 @@ use crate::proxy::execution::{Execution, Observation};
 use crate::proxy::listener::Listener;
 use crate::proxy::request::Request;
 use crate::search::run::{Footprint, Move, Object, Pattern, Reach, Step};
+use crate::search::server::stale_functions;
 
 /// The maximum number of rows in a table whose changes are tracked row by row. A commit to a larger
 /// table counts as writing all of it.
@@ -38,6 +39,8 @@ pub(in crate::search) struct Analysis {
     watches_exits: bool,
     /// The tables that any property reads.
     checked: BTreeSet<Arc<str>>,
+    /// What an earlier run has read in order to find stale functions.
+    pub(in crate::search) initial_catalog: Mutex<Option<Arc<stale_functions::Catalog>>>,
 }
 
 impl Analysis {
@@ -76,6 +79,7 @@ impl Analysis {
             watched,
             watches_exits,
             checked,
+            initial_catalog: Mutex::default(),
         })
     }
 

@@ -68,7 +68,8 @@ pub(super) fn changes<'a>(before: &'a [Column], after: &'a [Column]) -> Vec<Chan
 /// A PL/pgSQL function.
 #[derive(Debug, Default)]
 pub(super) struct Function {
-    /// Identifies the function, and changes whenever it is replaced or altered.
+    pub(super) id: String,
+    /// Changes whenever the function is replaced or altered.
     pub(super) version: String,
     pub(super) name: String,
     pub(super) body: String,
@@ -83,25 +84,38 @@ impl Function {
     /// Returns whether the compiled function may keep the old type of a changed column. `tables` are the
     /// folded names of the tables that it reads, also through views and other functions.
     pub(super) fn depends_on(&self, change: &Change<'_>, tables: &BTreeSet<String>) -> bool {
-        let Some(tokens) = tokenize(&self.body, Dialect::Postgres) else {
-            return true;
-        };
+        tokenize(&self.body, Dialect::Postgres).is_none_or(|tokens| {
+            copies_type(&tokens, change.column) || self.reads_field(&tokens, change, tables)
+        })
+    }
+
+    /// Returns whether a call may wait for the change inside the function, and then read the column as a
+    /// field. A caller that passes a row of the table has locked that table before the call.
+    pub(super) fn may_wait_inside(&self, change: &Change<'_>, tables: &BTreeSet<String>) -> bool {
+        !self.given_types.contains(&fold(&change.column.table))
+            && tokenize(&self.body, Dialect::Postgres)
+                .is_none_or(|tokens| self.reads_field(&tokens, change, tables))
+    }
+
+    /// Returns whether a statement among `tokens` reads the changed column as a field of a variable.
+    fn reads_field(
+        &self,
+        tokens: &[Token],
+        change: &Change<'_>,
+        tables: &BTreeSet<String>,
+    ) -> bool {
         let table = fold(&change.column.table);
         let column = fold(&change.column.name);
-        let copies_type = tokens.windows(5).any(|part| {
-            matches!(part, [owner, Symbol('.'), field, Symbol('%'), suffix]
-                if is_named(owner, &table) && is_named(field, &column) && suffix.is("type"))
-        });
         let mentions = |name: &str| tokens.iter().any(|token| is_named(token, name));
         let gets_rows = tables.contains(&table)
             || mentions(&table)
             || mentions("execute")
             || self.given_types.contains(&table)
             || self.given_types.contains("record");
-        if copies_type || change.keeps_type || !gets_rows {
-            return copies_type;
+        if change.keeps_type || !gets_rows {
+            return false;
         }
-        let variables = self.variables(&tokens);
+        let variables = self.variables(tokens);
         let mentions_column = mentions(&column);
         let is_changed = |is_record: bool, field: &Token| match field.name().map(fold) {
             // A query can give the column another name, as in `SELECT n + 1 AS next INTO r`.
@@ -145,7 +159,16 @@ impl Function {
     }
 }
 
-fn is_named(token: &Token, folded: &str) -> bool {
+/// Returns whether a declaration among `tokens` has `%TYPE` of `column`.
+fn copies_type(tokens: &[Token], column: &Column) -> bool {
+    let (table, name) = (fold(&column.table), fold(&column.name));
+    tokens.windows(5).any(|part| {
+        matches!(part, [owner, Symbol('.'), field, Symbol('%'), suffix]
+            if is_named(owner, &table) && is_named(field, &name) && suffix.is("type"))
+    })
+}
+
+pub(super) fn is_named(token: &Token, folded: &str) -> bool {
     token.name().is_some_and(|name| fold(name) == folded)
 }
 

@@ -1,67 +1,54 @@
 //! Keeps a check on PostgreSQL from passing if a process calls a *stale* function. That is a PL/pgSQL
-//! function which depends on the type of a column, has existed since the start of the run, and has not been
-//! replaced when that type changed.
+//! function which has existed since the start of the run, and has not been replaced since the type of a
+//! column on which it depends has changed.
 //!
 //! A connection keeps such a function as it has compiled it, with the old type, and a later call then fails,
 //! usually with 42804 (PostgreSQL manual, "Plan Caching"). In production, the connections of a pool have
 //! called the function before the migration. Those of a run have no such history.
 //!
-//! The changes are found by comparing the server's catalog with its state before the run's first change of
-//! the schema, so it does not matter which statements have made them.
+//! A replacement in the transaction that changes the type comes too late for two kinds of calls: those that
+//! the transaction itself makes before the replacement, and those that wait for it inside the function.
+//!
+//! The changes are found by comparing the server's catalog with its earlier state, so it does not matter
+//! which statements have made them.
 
+mod catalog;
 mod function;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
-use rowlock_model::definition::Definition;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::sql_text::{Statement, fold};
-use rowlock_oracle::TableAccesses;
 
-use self::function::{Column, Function};
-use super::accesses::Analysis;
-use super::coverage::read_definitions;
+pub(in crate::search) use self::catalog::Catalog;
+use self::function::{Column, Function, is_named};
 use crate::halt::Halt;
 use crate::proxy::connection::Running;
 use crate::proxy::execution::Execution;
 use crate::proxy::listener::Listener;
 use crate::proxy::request::Request;
 
-/// Lists the user's PL/pgSQL functions with the fields of a [`Function`]. Lists of names are separated by
-/// line breaks.
-const FUNCTIONS: &str = "
-SELECT p.oid || ' ' || p.xmin, proname::text, prosrc, coalesce(array_to_string(proargnames, E'\\n'), ''),
-    array_to_string(ARRAY(
-        SELECT CASE typtype WHEN 'p' THEN 'record' ELSE typname::text END FROM pg_type
-        WHERE oid = ANY (coalesce(proallargtypes, proargtypes::oid[]))
-        UNION SELECT relname::text FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid WHERE tgfoid = p.oid
-    ), E'\\n')
-FROM pg_proc p JOIN pg_language l ON l.oid = prolang WHERE p.oid >= 16384 AND lanname = 'plpgsql'";
+/// The remedy for a call that begins after the change.
+const REPLACE: &str = "repeat its `CREATE OR REPLACE FUNCTION` in the transaction that changes the type, \
+    before that transaction calls it, which makes every connection compile it again";
 
-/// Lists the columns of the user's tables, views and composite types with the fields of a [`Column`].
-const COLUMNS: &str = "
-SELECT attrelid || ' ' || attnum, relnamespace::text, relname::text, attname::text, atttypid::text,
-    atttypmod::text
-FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
-WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f', 'c') AND relpersistence <> 't'
-    AND attnum > 0 AND NOT attisdropped";
-
-/// The catalog before the first change of the schema. Without functions, the other lists are not read.
-#[derive(Default)]
-struct InitialCatalog {
-    functions: Vec<Function>,
-    columns: Vec<Column>,
-    definitions: Vec<Definition>,
-}
+/// The remedy for a call that has begun before the change.
+const REWRITE: &str = "a call that waits for the migration goes on with the old function, so first deploy \
+    one that reads the column into a variable of the new type";
 
 /// Follows a run, and reports the calls of stale functions as leftovers.
 #[derive(Default)]
 pub(crate) struct StaleFunctions {
-    initial: Option<InitialCatalog>,
-    /// The connections whose open transactions may have changed the schema.
-    migrating: BTreeSet<usize>,
+    /// The latest committed catalog. It is first read before a request that may change the schema.
+    catalog: Option<Arc<Catalog>>,
+    /// The ID of each function that has existed since the start, with the catalog in which its current
+    /// version first appeared.
+    origins: BTreeMap<String, Arc<Catalog>>,
+    /// For each connection, the requests of its open transaction since the first that may have changed
+    /// the schema.
+    migrations: BTreeMap<usize, Vec<Arc<str>>>,
     /// The body of each stale function, with the leftover for a call of it.
     stale: Vec<(String, Leftover)>,
 }
@@ -74,48 +61,86 @@ impl StaleFunctions {
         }
     }
 
-    /// Finds the functions that are stale in the committed catalog.
-    fn refresh(&mut self, run: &mut Execution<'_>) -> Result<(), Halt> {
-        let Some(initial) = &self.initial else {
-            return Ok(());
-        };
-        let columns = read_columns(run)?;
-        let changes = function::changes(&initial.columns, &columns);
-        self.stale.clear();
-        if changes.is_empty() {
+    /// Reads the initial catalog, unless the analysis of a search shows that `sql` cannot change it. The
+    /// runs of a search share what they have read.
+    fn start(&mut self, run: &mut Execution<'_>, sql: &str) {
+        let analysis = run.database.analysis();
+        if analysis.iter().any(|it| !it.has_unknown_effects(sql)) {
+            return;
+        }
+        let shared = analysis.as_ref().map(|it| &it.initial_catalog);
+        let known = shared.and_then(|it| it.lock().ok()?.clone());
+        let read = Catalog::read(run, known).inspect_err(|_| report_unreadable(run));
+        let catalog = read.unwrap_or_default();
+        if let Some(Ok(mut shared)) = shared.map(|it| it.lock()) {
+            *shared = Some(Arc::clone(&catalog));
+        }
+        for function in &catalog.functions {
+            self.origins
+                .insert(function.id.clone(), Arc::clone(&catalog));
+        }
+        self.catalog = Some(catalog);
+    }
+
+    /// Finds the functions that are stale after a transaction with these `requests` has ended, and reports
+    /// the calls that overlap with it. `waiting` are the requests of others that may have waited for it.
+    fn end_migration(
+        &mut self,
+        run: &mut Execution<'_>,
+        requests: &[Arc<str>],
+        waiting: &[Arc<str>],
+    ) -> Result<(), Halt> {
+        let now = Catalog::read(run, self.catalog.clone())?;
+        let before = self.catalog.replace(Arc::clone(&now)).unwrap_or_default();
+        if Arc::ptr_eq(&before, &now) {
             return Ok(());
         }
-        let current = read_functions(run)?;
-        let accesses = TableAccesses::new(Dialect::Postgres, &initial.definitions);
-        for function in &initial.functions {
-            if !current.iter().any(|it| it.version == function.version) {
+        self.stale.clear();
+        let origins = std::mem::take(&mut self.origins);
+        // Most functions have the same origin.
+        let mut changes = BTreeMap::new();
+        for old in &before.functions {
+            let Some(origin) = origins.get(&old.id) else {
+                continue;
+            };
+            let new = now.functions.iter().find(|it| it.id == old.id);
+            let is_kept = new.is_some_and(|new| new.version == old.version);
+            if new.is_some() {
+                let origin = if is_kept { origin } else { &now };
+                self.origins.insert(old.id.clone(), Arc::clone(origin));
+            }
+            let changes = changes
+                .entry(Arc::as_ptr(origin))
+                .or_insert_with(|| function::changes(&origin.columns, &now.columns));
+            if changes.is_empty() {
                 continue;
             }
-            let tables = accesses.coverage(&function.body).tables;
-            let mut changes = changes.iter();
-            if let Some(change) = changes.find(|change| function.depends_on(change, &tables)) {
-                let leftover = stale_call(&function.name, change.column);
-                self.stale.push((function.body.clone(), leftover));
+            let tables = before.tables_read_by(&old.body);
+            let calls = |sql: &str| before.accesses(sql).may_run(&old.body);
+            for change in changes.iter().filter(|it| old.depends_on(it, &tables)) {
+                let leftover = stale_call(old, change.column);
+                if old.may_wait_inside(change, &tables) && waiting.iter().any(|sql| calls(sql)) {
+                    run.histories.leave_out(leftover.clone().hint(REWRITE));
+                }
+                if is_kept {
+                    self.stale.push((old.body.clone(), leftover.hint(REPLACE)));
+                } else if before_replacement(requests, change.column, old).any(calls) {
+                    run.histories.leave_out(leftover.hint(REPLACE));
+                }
             }
+        }
+        for sql in requests {
+            self.report_calls(run, sql);
         }
         Ok(())
     }
 
     /// Reports the stale functions that the statements in `sql` may call.
     fn report_calls(&self, run: &mut Execution<'_>, sql: &str) {
-        let Some(initial) = self.initial.as_ref().filter(|_| !self.stale.is_empty()) else {
+        let Some(catalog) = self.catalog.as_ref().filter(|_| !self.stale.is_empty()) else {
             return;
         };
-        let mut accesses = TableAccesses::new(Dialect::Postgres, &initial.definitions);
-        // The list is empty only if it could not be read.
-        if initial.definitions.is_empty() {
-            accesses.add_unknown();
-        }
-        for statement in Statement::batch(sql, Dialect::Postgres) {
-            if !statement.has_schema_change() {
-                accesses.add_sql(statement.text(0..statement.tokens().len()));
-            }
-        }
+        let accesses = catalog.accesses(sql);
         for (body, leftover) in &self.stale {
             if accesses.may_run(body) {
                 run.histories.leave_out(leftover.clone());
@@ -126,98 +151,85 @@ impl StaleFunctions {
 
 impl Listener for StaleFunctions {
     fn on_request(&mut self, run: &mut Execution<'_>, at: usize, request: &Request) {
-        let Some(statement) = &request.statement else {
+        let Some(sql) = sql_of(request) else {
             return;
         };
-        // The analysis of a search spares most runs from reading the catalog.
-        let is_plain = |analysis: Arc<Analysis>| !analysis.has_unknown_effects(&statement.sql);
-        if self.initial.is_none() && run.database.analysis().is_some_and(is_plain) {
-            return;
+        if self.catalog.is_none() {
+            self.start(run, &sql);
         }
-        let initial = self.initial.get_or_insert_with(|| {
-            let read = InitialCatalog::read(run).inspect_err(|_| report_unreadable(run));
-            read.unwrap_or_default()
-        });
-        if !initial.functions.is_empty() && initial.may_be_changed_by(&statement.sql) {
-            self.migrating.insert(at);
+        let Some(catalog) = self.catalog.as_ref().filter(|_| !self.origins.is_empty()) else {
+            return;
+        };
+        if self.migrations.contains_key(&at) || catalog.may_be_changed_by(&sql) {
+            self.migrations.entry(at).or_default().push(sql);
         }
     }
 
     fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
-        let may_have_committed = completed.iter().any(|(at, _)| self.migrating.contains(at));
-        if may_have_committed && self.refresh(run).is_err() {
-            report_unreadable(run);
-        }
         for (at, running) in completed {
-            if run.connections[*at].is_idle() {
-                self.migrating.remove(at);
+            let Some(requests) = self.migrations.remove(at) else {
+                continue;
+            };
+            // One request can end a transaction and begin the next.
+            let is_idle = run.connections[*at].is_idle();
+            if is_idle || sql_of(&running.request).is_some_and(|sql| ends_transaction(&sql)) {
+                let others = completed.iter().filter(|(other, _)| other != at);
+                let unfinished = run.connections.iter().flat_map(|it| &it.running);
+                let waiting = others.map(|(_, it)| it).chain(unfinished);
+                let waiting = waiting.filter(|it| it.has_waited);
+                let waiting = Vec::from_iter(waiting.filter_map(|it| sql_of(&it.request)));
+                if self.end_migration(run, &requests, &waiting).is_err() {
+                    report_unreadable(run);
+                }
             }
-            if let Some(statement) = &running.request.statement {
-                self.report_calls(run, &statement.sql);
+            if !is_idle {
+                self.migrations.insert(*at, requests);
             }
+        }
+        for sql in completed.iter().filter_map(|(_, it)| sql_of(&it.request)) {
+            self.report_calls(run, &sql);
         }
     }
 }
 
-impl InitialCatalog {
-    fn read(run: &mut Execution<'_>) -> Result<InitialCatalog, Halt> {
-        let functions = read_functions(run)?;
-        if functions.is_empty() {
-            return Ok(InitialCatalog::default());
-        }
-        Ok(InitialCatalog {
-            functions,
-            columns: read_columns(run)?,
-            definitions: read_definitions(run, Dialect::Postgres),
-        })
-    }
-
-    /// Returns whether `sql` changes the schema, or runs code that may do so.
-    fn may_be_changed_by(&self, sql: &str) -> bool {
-        let mut accesses = TableAccesses::new(Dialect::Postgres, &self.definitions);
-        accesses.add_sql(sql);
-        accesses.is_opaque()
-            || Statement::batch(sql, Dialect::Postgres)
-                .any(|statement| statement.has_schema_change())
-    }
+fn sql_of(request: &Request) -> Option<Arc<str>> {
+    Some(Arc::clone(&request.statement.as_ref()?.sql))
 }
 
-fn read_functions(run: &mut Execution<'_>) -> Result<Vec<Function>, Halt> {
-    let names = |list: String| list.lines().map(fold).collect();
-    let rows = run.query(FUNCTIONS)?.rows;
-    let functions = rows.iter().map(|row| Function {
-        version: row[0].to_string(),
-        name: row[1].to_string(),
-        body: row[2].to_string(),
-        arguments: names(row[3].to_string()),
-        given_types: names(row[4].to_string()),
-    });
-    Ok(functions.collect())
+fn ends_transaction(sql: &str) -> bool {
+    Statement::batch(sql, Dialect::Postgres).any(|statement| statement.ends_transaction())
 }
 
-fn read_columns(run: &mut Execution<'_>) -> Result<Vec<Column>, Halt> {
-    let rows = run.query(COLUMNS)?.rows;
-    let columns = rows.iter().map(|row| Column {
-        id: row[0].to_string(),
-        schema: row[1].to_string(),
-        table: row[2].to_string(),
-        name: row[3].to_string(),
-        ty: row[4].to_string(),
-        modifier: row[5].to_string(),
-    });
-    Ok(columns.collect())
+/// Returns the statements of a transaction from its first change of the schema that names `column`, up to
+/// the first that names `function`, or drops or disables a trigger.
+fn before_replacement<'r>(
+    requests: &'r [Arc<str>],
+    column: &Column,
+    function: &Function,
+) -> impl Iterator<Item = &'r str> {
+    let changes = |statement: &Statement<'_>, name: &str| {
+        let mut tokens = statement.tokens().iter();
+        statement.changes_schema() && tokens.any(|token| is_named(token, &fold(name)))
+    };
+    let removes_trigger = |statement: &Statement<'_>| {
+        statement.has_phrase(&["drop", "trigger"]) || statement.has_phrase(&["disable", "trigger"])
+    };
+    requests
+        .iter()
+        .flat_map(|sql| Statement::batch(sql, Dialect::Postgres))
+        .take_while(move |it| !changes(it, &function.name) && !removes_trigger(it))
+        .skip_while(move |it| !changes(it, &column.name))
+        .map(|it| it.text(0..it.tokens().len()))
 }
 
-fn stale_call(function: &str, column: &Column) -> Leftover {
+fn stale_call(function: &Function, column: &Column) -> Leftover {
     let Column { table, name, .. } = column;
     let reason = format!(
-        "the type of `{table}.{name}` changes, so the PL/pgSQL function `{function}` can fail with an error \
-         such as 42804 on a connection that has called it before the check"
+        "the type of `{table}.{name}` changes, so the PL/pgSQL function `{}` can fail with an error such \
+         as 42804 on a connection that has called it before the check",
+        function.name
     );
-    Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(
-        "repeat its `CREATE OR REPLACE FUNCTION` in the transaction that changes the type, which makes \
-         every connection compile it again",
-    )
+    Leftover::new(LeftoverKind::Uncontrolled, &reason)
 }
 
 fn report_unreadable(run: &mut Execution<'_>) {
@@ -225,4 +237,37 @@ fn report_unreadable(run: &mut Execution<'_>) {
         affects a PL/pgSQL function";
     run.histories
         .leave_out(Leftover::new(LeftoverKind::Uncontrolled, reason));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_statements_between_a_change_and_the_replacement_use_the_old_function() {
+        let column = Column {
+            name: "n".to_owned(),
+            ..Column::default()
+        };
+        let function = Function {
+            name: "f".to_owned(),
+            ..Function::default()
+        };
+        for (requests, expected) in [
+            (
+                "ALTER TABLE t ALTER n TYPE text; CALL|DROP FUNCTION f",
+                true,
+            ),
+            (
+                "DROP FUNCTION f|ALTER TABLE t ALTER n TYPE text; CALL",
+                false,
+            ),
+            ("ALTER TABLE t ADD m text|CALL|ALTER TABLE t DROP n", false),
+            ("DROP TRIGGER g ON t|ALTER TABLE t DROP n|CALL", false),
+        ] {
+            let list = Vec::from_iter(requests.split('|').map(Arc::from));
+            let is_found = before_replacement(&list, &column, &function).any(|it| it == "CALL");
+            assert_eq!(is_found, expected, "{requests}");
+        }
+    }
 }
