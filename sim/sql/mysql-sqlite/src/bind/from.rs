@@ -15,8 +15,8 @@ use crate::limits;
 use crate::parse::ast::{self, Hint, Ident, JoinKind, TableName, TableRef};
 use crate::plan::expr::{Compare, Expr};
 use crate::plan::query::{
-    Body, Conjunct, Cte, CteBody, From, HintKind, IndexHint, Join, OutputColumn, Query, RangeEntry,
-    RangeKind,
+    Body, Conjunct, Cte, CteBody, CteId, From, HintKind, IndexHint, Join, OutputColumn, Query,
+    RangeEntry, RangeKind,
 };
 use crate::plan::{TableUse, walk};
 use crate::types::{Affinity, Collation, DeclaredType};
@@ -509,7 +509,7 @@ _ if error.position.is_some() => error.at(at),
         for (column, name) in columns.iter_mut().zip(&view.columns) {
             column.name = name.clone();
         }
-        let tables = self.tables_in_from(&bound);
+        let tables = tables_in_from(&bound, &self.merged_views);
         let is_merged = can_be_merged(&bound);
         let entry = self.materialize(bound, alias, columns, at);
         if let (RangeKind::Cte(id), true) = (&entry.kind, is_merged) {
@@ -517,35 +517,6 @@ _ if error.position.is_some() => error.at(at),
                 .extend(tables.into_iter().map(|table| (*id, table)));
         }
         Ok(entry)
-    }
-
-    /// Returns the tables in the `FROM` clauses of `query`, and in those of the views that the server merges
-    /// into it.
-    pub(super) fn tables_in_from(&self, query: &Query) -> Vec<TableId> {
-        let mut tables = Vec::new();
-        match &query.body {
-            Body::Select(select) => {
-                for entry in &select.source.range {
-                    match &entry.kind {
-                        RangeKind::Table(table) => tables.push(table.id),
-                        RangeKind::Cte(id) => {
-                            let of_view = self.merged_views.iter().filter(|(view, _)| view == id);
-                            tables.extend(of_view.map(|(_, table)| *table));
-                        }
-                        _ => {}
-                    }
-                }
-            }
-            Body::Values(_) => {}
-            Body::Set { left, right, .. } => {
-                tables.extend(
-                    [left, right]
-                        .into_iter()
-                        .flat_map(|side| self.tables_in_from(side)),
-                );
-            }
-        }
-        tables
     }
 
     /// Checks that the view `name` can be expanded inside those that are open.
@@ -637,6 +608,25 @@ _ if error.position.is_some() => error.at(at),
             return errors::unsupported("a condition that counts rows in a user variable", node.at);
         }
         Ok(conjuncts)
+    }
+}
+
+/// Returns the tables in the `FROM` clauses of `query`, and in those of the merged `views` that it uses.
+pub(super) fn tables_in_from(query: &Query, views: &[(CteId, TableId)]) -> Vec<TableId> {
+    let of_entry = |entry: &RangeEntry| match &entry.kind {
+        RangeKind::Table(table) => vec![table.id],
+        RangeKind::Cte(id) => {
+            let of_view = views.iter().filter(|(view, _)| view == id);
+            of_view.map(|(_, table)| *table).collect()
+        }
+        _ => Vec::new(),
+    };
+    match &query.body {
+        Body::Select(select) => select.source.range.iter().flat_map(of_entry).collect(),
+        Body::Values(_) => Vec::new(),
+        Body::Set { left, right, .. } => {
+            [tables_in_from(left, views), tables_in_from(right, views)].concat()
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect};
 
 use super::expr::coerce_hex_literal;
+use super::from::tables_in_from;
 use super::names::Level;
 use super::{Binder, BoundStatement, Clause, conditions, eliminate};
 use crate::catalog::Table;
@@ -13,7 +14,7 @@ use crate::errors;
 use crate::parse::ast::{self, Ident, Node, NodeKind, SelectItem, TableRef};
 use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::Expr;
-use crate::plan::query::{Body, Cte, OutputColumn, Query, RangeKind, SortBy, SortKey, Source};
+use crate::plan::query::{Cte, OutputColumn, RangeKind, SortBy, SortKey, Source};
 use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update, walk};
 
 /// The column that a name in an `INSERT` column list or a `SET` list refers to.
@@ -420,11 +421,12 @@ impl Binder<'_> {
                 _ => None,
             };
             if let Some(plan) = plan {
-                reads |= reads_directly(&plan.query, ids);
-                reads_view |= self
-                    .tables_in_from(&plan.query)
-                    .iter()
-                    .any(|id| ids.contains(id));
+                let has_target = |views| {
+                    let tables = tables_in_from(&plan.query, views);
+                    tables.iter().any(|id| ids.contains(id))
+                };
+                reads |= has_target(&[]);
+                reads_view |= has_target(&self.merged_views);
             }
             true
         });
@@ -468,17 +470,4 @@ fn referenced_columns(exprs: &[&Expr]) -> Vec<(usize, u32)> {
         });
     }
     used
-}
-
-/// Returns whether a query reads one of the tables directly, rather than through a materialized
-/// derived table.
-fn reads_directly(query: &Query, ids: &[crate::catalog::TableId]) -> bool {
-    match &query.body {
-        Body::Select(select) => select.source.range.iter().any(|entry| match &entry.kind {
-            RangeKind::Table(table) => ids.contains(&table.id),
-            _ => false,
-        }),
-        Body::Values(_) => false,
-        Body::Set { left, right, .. } => reads_directly(left, ids) || reads_directly(right, ids),
-    }
 }
