@@ -2,40 +2,49 @@
 //!
 //! A request that fails after a conflict need not have failed because of it. For example, it may ignore
 //! the unique violation with which it records a visit, and respond with 403 because it has read an
-//! account in the middle of a rival's work. A query of a table that a rival writes is therefore a
-//! competing explanation, and [`Comparison::fatal_conflicts`] accepts a conflict in spite of such a
-//! query only with further evidence.
+//! account in the middle of a rival's work.
+//!
+//! A conflict therefore explains a failure only if it is all that the race has changed for the process:
+//! every other reply must be the one that the process gets in one serial run in which it succeeds. Any
+//! other reply may be the cause, so the run is then for review.
 
 use std::collections::BTreeSet;
 
+use rowlock_model::finding::Subject;
 use rowlock_model::sql_text::TableName;
 
 use crate::form::count;
 use crate::lines::{Atom, Cell, Line, Source};
 use crate::matching::Comparison;
-use crate::outcome::{Actor, Class, Outcome, Sample, with_prefixes};
+use crate::outcome::{Actor, Outcome, Sample};
 use crate::summary::{Conflict, ConflictKey, Conflicts};
 
-/// Iterates over the rows that a run has added to `table` or removed from it, each with its sign.
+/// Iterates over the rows that a run has added to `table` or removed from it.
 fn changed_rows<'a>(
     outcome: &'a Outcome,
     table: &'a TableName,
-) -> impl Iterator<Item = (&'a Line, i32)> + Clone {
+) -> impl Iterator<Item = &'a Line> + Clone {
     let rows = outcome.lines_from(Source::Row);
-    let own = rows.filter(|line| table.matches(&line.table));
-    own.map(|line| (line, line.sign))
+    rows.filter(|line| table.matches(&line.table))
 }
 
-/// Returns whether some added and removed rows cancel out, apart from the columns that hold timestamps.
-fn differ_only_in_times<'a>(rows: impl Iterator<Item = (&'a Line, i32)> + Clone) -> bool {
+/// Returns whether a run has changed timestamps in `table`, and nothing else there.
+fn changes_only_times(outcome: &Outcome, table: &TableName) -> bool {
     let is_time = |cell: &&Cell| matches!(cell.atoms[..], [(_, Atom::Time(_))]);
-    let cells = rows.clone().flat_map(|(line, _)| &line.cells);
+    let rows = changed_rows(outcome, table);
+    let cells = rows.clone().flat_map(|line| &line.cells);
     let columns = BTreeSet::from_iter(cells.filter(is_time).map(|cell| &cell.subject));
-    let rest = rows.map(|(line, sign)| {
+    let rest = rows.map(|line| {
         let cells = line.cells.iter().filter(|c| !columns.contains(&c.subject));
-        (Vec::from_iter(cells.map(|cell| &cell.atoms)), sign)
+        (Vec::from_iter(cells.map(|cell| &cell.atoms)), line.sign)
     });
-    count(rest).is_empty()
+    !columns.is_empty() && count(rest).is_empty()
+}
+
+/// Returns whether none of the requests to the process with this index, or that process itself, reports a failure.
+fn succeeds(outcome: &Outcome, process: usize) -> bool {
+    let mut own = outcome.actors.iter().filter(|a| a.process == process);
+    own.all(|actor| !actor.answer.reports_failure())
 }
 
 impl Comparison<'_> {
@@ -85,16 +94,17 @@ impl Comparison<'_> {
     ///
     /// A conflict despite which the same request or process succeeds in a serial run does not. For
     /// example, an `UPDATE` that counts the first visit of a day matches no row in the second request.
-    /// Neither does an [incidental](Self::is_incidental) conflict, or one beside which the failure
-    /// [has another explanation](Self::has_other_explanation).
+    /// Neither does an [incidental](Self::is_incidental) conflict, and none does unless the process has
+    /// otherwise had [the replies of a success](Self::has_replies_of_success).
     pub(crate) fn fatal_conflicts(&self, process: usize) -> usize {
+        if !self.has_replies_of_success(process) {
+            return 0;
+        }
         let conflicts = self.conflicts_beyond(process, |serial, process| {
-            let mut own = serial.actors.iter().filter(|a| a.process == process);
-            serial.actors.len() == 1 || own.all(|actor| !actor.answer.reports_failure())
+            serial.actors.len() == 1 || succeeds(serial, process)
         });
-        let fatal = conflicts.iter().filter(|(conflict, _)| {
-            !self.is_incidental(process, conflict) && !self.has_other_explanation(process, conflict)
-        });
+        let all = conflicts.iter();
+        let fatal = all.filter(|(conflict, _)| !self.is_incidental(process, conflict));
         fatal.map(|(_, number)| *number as usize).sum()
     }
 
@@ -107,89 +117,34 @@ impl Comparison<'_> {
         };
         let summary = &self.run.processes[process].summary;
         let actors = self.actors_of(process);
-        let alone = actors.flat_map(|actor| self.runs_alone(&actor.class));
-        let mut changes = alone.map(|serial| changed_rows(serial, table));
+        let mut alone = actors.flat_map(|actor| self.runs_alone(&actor.class));
         summary.refused_tables().all(|name| **name != *table.name)
-            && changes.any(|rows| rows.clone().next().is_some() && differ_only_in_times(rows))
+            && alone.any(|serial| changes_only_times(serial, table))
     }
 
-    /// Returns whether the result of a query may have made a process fail, instead of `conflict`. That
-    /// requires a [contended](Self::is_contended) table, and one of these conditions:
-    ///
-    /// - The process has continued after the conflict, and has queried that table, which is not the
-    ///   table of the conflict.
-    /// - The process does not [need](Self::needs_write) the write that has met the conflict, and the
-    ///   query is more than the one check for that write.
-    ///
-    /// A process that needs its write has stopped for a good reason. If it ignored that conflict
-    /// instead, the search would report a run in which it succeeds without the write.
-    fn has_other_explanation(&self, process: usize, conflict: &ConflictKey) -> bool {
-        let (kind, own) = conflict;
-        let queries = self.run.processes[process].summary.queries();
-        let is_other = |table: &TableName| own.as_ref().is_none_or(|own| !own.may_equal(table));
-        let is_contended = |table: &TableName| self.is_contended(process, table);
-        if queries
-            .after(conflict)
-            .any(|t| is_other(t) && is_contended(t))
-        {
-            return true;
-        }
-        let Some(own) = own.as_ref().filter(|_| *kind != Conflict::MissedLock) else {
-            return false;
-        };
-        let further = queries
-            .all()
-            .filter(|(t, is_repeated)| *is_repeated || is_other(t));
-        let mut further = further
-            .map(|(table, _)| table)
-            .chain(queries.after(conflict));
-        further.any(is_contended)
-            && !self
-                .actors_of(process)
-                .all(|actor| self.needs_write(&actor.class, own))
-    }
-
-    /// Returns whether another process may have changed what `process` reads under this name. That is
-    /// assumed for a view, and for a rival whose writes are hidden in stored functions.
-    fn is_contended(&self, process: usize, name: &TableName) -> bool {
-        let all = self.run.processes.iter().enumerate();
-        let mut rivals = all.filter(|(at, rival)| *at != process && rival.writes > 0);
-        let is_table = self.tables.iter().any(|table| name.matches(&table.name));
-        let has_changed = changed_rows(&self.run, name).next().is_some();
-        rivals.any(|(_, rival)| {
-            !is_table
-                || has_changed
-                || rival.summary.has_written(&name.name)
-                || !rival.summary.has_written_rows()
+    /// Returns whether a process has had, apart from its conflicts, the same replies as in some serial run
+    /// in which it succeeds. For an HTTP server, that run must have the same kinds of request to one server.
+    fn has_replies_of_success(&self, process: usize) -> bool {
+        let classes = BTreeSet::from_iter(self.actors_of(process).map(|actor| &actor.class));
+        let replies = self.run.processes[process].summary.replies();
+        let is_generated = |table: &TableName, column: &str| self.is_generated(table, column);
+        self.oracle.samples.iter().any(|serial| {
+            serial.processes.iter().enumerate().any(|(at, peer)| {
+                let actors = serial.actors.iter().filter(|a| a.process == at);
+                BTreeSet::from_iter(actors.map(|actor| &actor.class)) == classes
+                    && succeeds(serial, at)
+                    && replies.agree_with(peer.summary.replies(), is_generated)
+            })
         })
     }
 
-    /// Returns whether the requests or processes of a [`Class`] need all their writes to `table`. They
-    /// do if each of their successful turns in the serial runs has the same number of those writes, and
-    /// changes more than timestamps in that table.
-    fn needs_write(&self, class: &Class, table: &TableName) -> bool {
-        let successes = |outcome: &Outcome| {
-            let own = outcome.actors.iter().filter(|a| a.class == *class);
-            own.filter(|actor| !actor.answer.reports_failure()).count()
-        };
-        let writes = |outcome: &Outcome| -> i64 {
-            let summaries = outcome.processes.iter().map(|process| &process.summary);
-            summaries
-                .map(|s| i64::from(s.writes_to(&table.name).matched))
-                .sum()
-        };
-        let mut numbers = BTreeSet::new();
-        for (after, prefixes) in with_prefixes(&self.oracle.samples) {
-            let before = prefixes.last().copied();
-            let Some(before) = before.filter(|before| successes(before) < successes(after)) else {
-                continue;
-            };
-            let earlier = changed_rows(before, table).map(|(line, sign)| (line, -sign));
-            if differ_only_in_times(changed_rows(after, table).chain(earlier)) {
-                return false;
-            }
-            numbers.insert(writes(after) - writes(before));
-        }
-        numbers.len() <= 1
+    /// Returns whether some serial run stores a time or a generated value in this column.
+    fn is_generated(&self, table: &TableName, column: &str) -> bool {
+        let samples = self.oracle.samples.iter();
+        let rows = samples.flat_map(|serial| changed_rows(serial, table));
+        rows.flat_map(|line| &line.cells).any(|cell| {
+            matches!(&cell.subject, Subject::Column(_, name) if **name == *column)
+                && self.forms.is_generated(cell)
+        })
     }
 }

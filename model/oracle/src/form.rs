@@ -28,7 +28,7 @@ type Name<'a> = (usize, &'a Atom);
 /// Runs are compared by these colors instead of by the values themselves.
 type Colors<'a> = BTreeMap<Name<'a>, u64>;
 
-fn hash(value: impl Hash) -> u64 {
+pub(crate) fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
@@ -182,6 +182,13 @@ impl Canonicalizer<'_> {
 
     pub(crate) fn is_renamed(&self, placed: &(Place, Atom)) -> bool {
         matches!(self.volatility.treatment(placed), Treatment::Renamed(_))
+    }
+
+    /// Returns whether a value contains a time, a generated key or a token.
+    pub(crate) fn is_generated(&self, cell: &Cell) -> bool {
+        cell.atoms.iter().any(|placed| {
+            matches!(placed.1, Atom::Time(_)) || self.is_renamed(placed) || self.is_erased(placed)
+        })
     }
 
     /// Hashes one column value or one part of an answer, ignoring any generated keys or tokens in

@@ -16,7 +16,7 @@ use rowlock_model::{Dialect, Value};
 
 use crate::describe::{Difference, sentence};
 use crate::form::{Form, count};
-use crate::lines::{Atom, Cell, Line, Source};
+use crate::lines::{Cell, Line, Source};
 use crate::matching::{Comparison, Pairing};
 use crate::outcome::{Actor, Outcome};
 use crate::stale::{self, Access};
@@ -117,7 +117,6 @@ fn apply_rules(
         oracle,
         forms,
         run: outcome,
-        tables: &run.tables,
     };
     if comparison.is_serial() {
         return overwrite(oracle, run, accesses, dialect);
@@ -423,13 +422,7 @@ impl Comparison<'_> {
     /// old key. This is not reported as a lost deletion, because only the user knows whether the
     /// key matters.
     fn keeps_replaced_rows(&self, serial: &Outcome, table: &str) -> bool {
-        let is_generated = |cell: &&Cell| {
-            cell.atoms.iter().any(|placed| {
-                matches!(placed.1, Atom::Time(_))
-                    || self.forms.is_renamed(placed)
-                    || self.forms.is_erased(placed)
-            })
-        };
+        let is_generated = |cell: &&Cell| self.forms.is_generated(cell);
         let added = rows_of(serial, table).filter(|line| line.sign > 0);
         let cells = added.flat_map(|line| &line.cells).filter(is_generated);
         let generated = BTreeSet::from_iter(cells.map(|cell| &cell.subject));

@@ -68,7 +68,7 @@ mod oracle;
 mod order;
 mod outcome;
 mod overwrites;
-mod queries;
+mod replies;
 mod serial;
 mod setup;
 mod shift;

@@ -2,14 +2,16 @@
 //! which conflicts they have met, and which writes they have committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hash;
 use std::sync::Arc;
 
 use rowlock_model::inconclusive::is_rejection;
 use rowlock_model::sql_text::{Statement, TableName, TransactionControl, Verb, fold, is_named};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, Value};
 
+use crate::form::hash;
 use crate::order::Searches;
-use crate::queries::Queries;
+use crate::replies::Replies;
 
 /// A request to the database that has completed.
 #[derive(Clone, Copy, Debug)]
@@ -161,7 +163,7 @@ pub struct StatementSummary {
     /// The uncommitted writes and the savepoints of each open transaction, by the number of its
     /// connection.
     open: BTreeMap<usize, Vec<Pending>>,
-    queries: Queries,
+    replies: Replies,
 }
 
 /// Returns whether a statement has got its lock, or `None` if it calls no try-lock.
@@ -211,6 +213,11 @@ impl StatementSummary {
             ([_], None) => &exchange.replies[exchange.replies.len().saturating_sub(1)..],
             _ => exchange.replies,
         };
+        if let [statement] = &statements[..] {
+            for earlier in &exchange.replies[..exchange.replies.len() - replies.len()] {
+                self.replies.record(statement, earlier);
+            }
+        }
         for (statement, reply) in statements.iter().zip(replies) {
             self.record_reply(exchange, statement, reply);
         }
@@ -267,6 +274,13 @@ impl StatementSummary {
         self.committed.entry(table).or_default().add(writes);
     }
 
+    /// Records that the process begins a transaction on an embedded SQLite, whose results Rowlock cannot see.
+    /// `snapshot` identifies the commits of other processes that precede the transaction, and stands for the
+    /// rows that its queries return. `is_sql_known` tells whether those queries will be [recorded](Self::record).
+    pub fn record_snapshot(&mut self, snapshot: impl Hash, is_sql_known: bool) {
+        self.replies.record_snapshot(hash(snapshot), is_sql_known);
+    }
+
     fn record_reply(
         &mut self,
         exchange: &Exchange<'_>,
@@ -294,7 +308,7 @@ impl StatementSummary {
             None if !writes.is_empty() && !is_matched => {
                 self.record_conflict(Conflict::Overtaken, Some(statement));
             }
-            Some(true) | None => self.queries.record(statement, reply),
+            Some(true) | None => self.replies.record(statement, reply),
         }
         for write in writes {
             if !is_matched {
@@ -313,7 +327,7 @@ impl StatementSummary {
 
     fn record_conflict(&mut self, conflict: Conflict, statement: Option<&Statement<'_>>) {
         let key = (conflict, statement.and_then(Statement::table));
-        self.queries.record_conflict(key.clone());
+        self.replies.record_conflict(statement);
         *self.conflicts.entry(key).or_default() += 1;
         self.record_disturbance();
     }
@@ -390,14 +404,19 @@ impl StatementSummary {
 
     fn record_error(&mut self, error: &DbError, statement: Option<&Statement<'_>>) {
         match error.class {
-            ErrorClass::Deadlock => self.has_deadlocked = true,
+            ErrorClass::Deadlock => {
+                self.has_deadlocked = true;
+                self.replies.record_error(statement, error);
+            }
             ErrorClass::Contention | ErrorClass::Serialization => {
                 self.record_conflict(Conflict::Overtaken, statement);
             }
             ErrorClass::Unique | ErrorClass::Constraint => {
                 self.record_conflict(Conflict::Constraint, statement);
             }
-            _ => return,
+            // These errors are due to an injected fault and to an earlier error, and not to a rival.
+            ErrorClass::ConnectionLost | ErrorClass::TransactionAborted => return,
+            _ => return self.replies.record_error(statement, error),
         }
         if !matches!(error.class, ErrorClass::Deadlock | ErrorClass::Contention) {
             self.has_rejected_schema_change |= statement.is_some_and(Statement::has_schema_change);
@@ -415,25 +434,29 @@ impl StatementSummary {
         }
     }
 
-    /// Forgets the transactions that are still open, because the process has ended. Its queries matter
-    /// only beside a conflict, so they are otherwise forgotten too, which lets more states be equal.
+    /// Forgets the transactions that are still open, because the process has ended.
     pub fn close(&mut self) {
         self.open.clear();
+    }
+
+    /// Forgets the replies of a process that has ended without a conflict, which lets more states be equal.
+    /// Do not call it in a serial run, whose replies the judge needs for comparison.
+    pub fn forget_replies(&mut self) {
         if self.conflicts.is_empty() {
-            self.queries = Queries::default();
+            self.replies = Replies::default();
         }
     }
 
     /// Reduces each count of conflicts to at most 1 and each count of writes to at most `limit`, and
-    /// removes repeated entries from the open transactions. It also forgets the queries, so it must not be
-    /// called for a program, which can report a failure that they explain.
+    /// removes repeated entries from the open transactions. It also forgets the replies, so it must not be
+    /// called for a program, whose failure they may explain.
     ///
     /// The summary is part of the model checker's state. With growing counts, a process that loops
     /// would never return to an earlier state, and the search would not end. The lost precision can
     /// change the kind of a finding. In a run with a fault, the judge also compares how many writes
     /// a process has committed, so `limit` must then exceed their number in the serial runs.
     pub fn saturate(&mut self, limit: u32) {
-        self.queries = Queries::default();
+        self.replies = Replies::default();
         self.conflicts.values_mut().for_each(|count| *count = 1);
         for writes in self.committed.values_mut() {
             writes.matched = writes.matched.min(limit);
@@ -485,8 +508,8 @@ impl StatementSummary {
         &self.searches
     }
 
-    pub(crate) fn queries(&self) -> &Queries {
-        &self.queries
+    pub(crate) fn replies(&self) -> &Replies {
+        &self.replies
     }
 
     pub(crate) fn conflicts(&self) -> &Conflicts {

@@ -259,3 +259,22 @@ def test_a_server_says_that_it_cannot_tell_close_times_apart(rowlock):
     result = rowlock.setup(SCHEMA).process(program, count=2).confirm().check()
     assert (result.verdict, result.kind) == ("review", "differs")
     assert "timestamps count as equal if they differ" in " ".join(str(result).split())
+
+
+def test_a_conflict_does_not_excuse_a_failure_that_another_reply_may_have_caused(rowlock):
+    def program(url):
+        db = connect(url)
+        sql = "SELECT NOT EXISTS (SELECT FROM log), account_version()"
+        is_first, before = db.execute(sql).fetchone()
+        with db.transaction():
+            if is_first:
+                # The program ignores this conflict, and fails because of the query after it.
+                db.execute("INSERT INTO log (id) VALUES (1) ON CONFLICT DO NOTHING")
+                if db.execute("SELECT account_version()").fetchone() != (before,):
+                    sys.exit("forbidden")
+            db.execute("UPDATE account SET version = version + 1")
+
+    function = """
+    CREATE FUNCTION account_version() RETURNS int LANGUAGE sql AS 'SELECT version FROM account'
+    """
+    rowlock.setup(SCHEMA + function).process(program, count=2).assert_review("differs")

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rowlock_model::http::Response;
-use rowlock_model::{DbError, Dialect, QueryResult, Value};
+use rowlock_model::{Column, DbError, Dialect, QueryResult, Value};
 
 use super::{START, detail, race, tables};
 use crate::{
@@ -13,8 +13,8 @@ use crate::{
 };
 
 /// Records one statement in `summary`. In `text`, the SQL may be followed by `?` and an SQLSTATE if
-/// it fails, by `?none` if it finds no row, or by `?false` if it returns false. A final `accepted`
-/// means that the step has `on_error = "continue"`.
+/// it fails, by `?none` if it finds no row, by `?false` if it returns false, or by a value that it returns, as
+/// in `?id=1`. A final `accepted` means that the step has `on_error = "continue"`.
 fn record(summary: &mut StatementSummary, text: &str, is_in_transaction: &mut bool) {
     let accepts_error = text.ends_with(" accepted");
     let text = text.trim_end_matches(" accepted");
@@ -23,6 +23,14 @@ fn record(summary: &mut StatementSummary, text: &str, is_in_transaction: &mut bo
     reply.affected = u64::from(result != "none");
     if result == "false" {
         reply.rows = [[Value::Bool(false)].into()].into();
+    }
+    if let Some((name, value)) = result.split_once('=') {
+        let column = Column {
+            name: name.into(),
+            type_name: "text".into(),
+        };
+        reply.columns = [column].into();
+        reply.rows = [[Value::text(value)].into()].into();
     }
     let is_error = result.starts_with(|c: char| c.is_ascii_digit());
     let error = is_error.then(|| DbError::postgres(result, "refused").with_constraint("c"));
@@ -1647,18 +1655,14 @@ fn a_timestamp_that_was_not_updated_does_not_explain_a_failure() {
     ]);
 }
 
-/// Asserts whether a run passes in which `winner` has left `rows`, and another request or process has failed.
-/// Each case has the statements of the latter. `second` has the rows and the statements of a second serial turn.
+/// Asserts whether a run passes in which one request or process has done the first of the serial `turns`, and
+/// another has failed. Each turn has its rows and its statements, and each case has the statements of the failure.
 #[track_caller]
-fn assert_failures(
-    initial: &str,
-    (rows, winner): (&str, &str),
-    second: (&str, &str),
-    cases: &[(&str, bool)],
-) {
+fn assert_failures(initial: &str, turns: [(&str, &str); 2], cases: &[(&str, bool)]) {
     for (success, failure) in [("POST /add 200", "POST /add 403"), ("exit 0", "exit 1")] {
-        let [winner, later] = [winner, second.1].map(|sql| format!("{sql} => {success}"));
-        let program = Program::new(initial, [(rows, &winner), (second.0, &later)]);
+        let [(rows, _), (later_rows, _)] = turns;
+        let [winner, later] = turns.map(|(_, sql)| format!("{sql} => {success}"));
+        let program = Program::new(initial, [(rows, &winner), (later_rows, &later)]);
         for (loser, holds) in cases {
             let run = program.run(rows, &[&winner, &format!("{loser} => {failure}")]);
             let found = result(&program.oracle(), &run, &[]);
@@ -1669,66 +1673,96 @@ fn assert_failures(
 }
 
 #[test]
-fn the_conflict_of_an_optional_write_explains_a_failure_only_if_no_query_does() {
-    // Only the first request inserts the visit. Each locks the account for a moment.
-    const WORK: &str = "UPDATE account; UPDATE t; UPDATE account";
-    let state = |visit, n| format!("visit(day):{visit}; t(n): {n}; account(ok): 1; plan(n): 1");
-    assert_failures(
-        &state("", 0),
-        (&state(" 1", 1), &format!("INSERT INTO visit; {WORK}")),
-        (&state(" 1", 2), WORK),
-        &[
-            ("INSERT INTO visit ?23505; SELECT ok FROM account", false),
-            ("SELECT ok FROM account; INSERT INTO visit ?23505", false),
-            ("SELECT ok FROM a_view; INSERT INTO visit ?none", false),
-            ("INSERT INTO visit ?23505; SELECT day FROM visit", false),
-            (
-                "SELECT day FROM visit ?none; INSERT INTO visit ?23505",
-                true,
-            ),
-            ("SELECT oid FROM pg_type; INSERT INTO visit ?23505", true),
-            ("INSERT INTO visit ?23505; SELECT n FROM plan", true),
-        ],
-    );
+fn a_conflict_explains_a_failure_only_if_no_other_reply_has_changed() {
+    // Each turn blocks the account for a moment.
+    for query in [
+        "SELECT ok FROM account",
+        "SELECT ok FROM t",
+        "SELECT is_open(1)",
+        "UPDATE account SET n = 1 RETURNING ok",
+        "INSERT INTO account VALUES (1) RETURNING ok",
+    ] {
+        let work = format!("{query} ?ok=yes; UPDATE account; UPDATE t; UPDATE account");
+        let turns = [("t(n): 1", &*work), ("t(n): 2", &*work)];
+        for conflict in [
+            "INSERT INTO visit ?23505",
+            "UPDATE t ?none",
+            "COMMIT ?40001",
+            "SELECT pg_try_advisory_lock(1) ?false",
+        ] {
+            for (reply, holds) in [("ok=yes", true), ("ok=no", false), ("40P01", false)] {
+                let before = format!("{query} ?{reply}; {conflict}");
+                let after = format!("{conflict}; {query} ?{reply}");
+                assert_failures("t(n): 0", turns, &[(&before, holds), (&after, holds)]);
+            }
+        }
+    }
+}
 
-    // The optional write and the work are in one table.
-    let state = |is_seen, n| format!("t(is_seen,n): {is_seen},{n}");
+#[test]
+fn the_replies_before_a_failure_must_be_those_of_one_serial_turn() {
+    let reads = |a: u32, b: u32| format!("SELECT n FROM t ?n={a}; SELECT n FROM t ?n={b}");
+    let [first, second] = [reads(0, 5), reads(1, 6)].map(|sql| format!("{sql}; UPDATE t"));
+    let lose = |a, b| format!("{}; UPDATE t ?none", reads(a, b));
+    let then = |sql: &str| format!("{}; {sql}", lose(0, 5));
     assert_failures(
-        &state(0, 0),
-        (&state(1, 1), "UPDATE t SET is_seen = 1; UPDATE t"),
-        (&state(1, 2), "UPDATE t"),
-        &[("SELECT * FROM t; UPDATE t ?none; SELECT n FROM t", false)],
+        "t(n): 0",
+        [("t(n): 1", &first), ("t(n): 2", &second)],
+        &[
+            (&lose(0, 5), true),
+            (&lose(1, 6), true),
+            (&lose(0, 6), false),
+            (&lose(5, 0), false),
+            (&lose(0, 0), false),
+            (&then("SELECT n FROM t ?n=5; UPDATE t ?none"), true),
+            (&then("ROLLBACK; SET a = 1; INSERT INTO log"), true),
+            (&then("SELECT now(), nextval('s') ?now=1"), true),
+            (&then("SELECT now(), n FROM t ?now=1"), false),
+            (&then("SELECT ok FROM account ?ok=no"), false),
+            (&then(&["SET a = 1"; 300].join(";")), false),
+        ],
     );
 }
 
 #[test]
-fn the_conflict_of_a_needed_write_explains_a_failure_unless_the_actor_goes_on() {
-    const WORK: &str = "UPDATE stock; UPDATE account";
-    let state = |n| format!("stock(n): {n}; account(n): {n}; plan(n): 1");
-    assert_failures(
-        &state(0),
-        (&state(1), WORK),
-        (&state(2), WORK),
-        &[
-            ("SELECT n FROM stock, account; UPDATE stock ?none", true),
-            ("SELECT n FROM account; UPDATE stock ?40001", true),
-            ("SELECT n FROM account; COMMIT ?40001", true),
-            ("UPDATE stock ?23514; SELECT n FROM stock, plan", true),
-            (
-                "UPDATE stock ?none; SELECT n FROM account; UPDATE stock ?none",
-                true,
-            ),
-            (
-                "SELECT n FROM account; SELECT pg_try_advisory_lock(1) ?false",
-                true,
-            ),
-            ("UPDATE stock ?none; SELECT n FROM account", false),
-            (
-                "SELECT pg_try_advisory_lock(1) ?false; SELECT n FROM account",
-                false,
-            ),
-        ],
-    );
+fn the_generated_values_of_an_own_row_do_not_compete_with_a_conflict() {
+    const INSERT: &str = "INSERT INTO sale RETURNING at";
+    const UPSERT: &str = "INSERT INTO sale ON CONFLICT (k) DO UPDATE SET k = 1 RETURNING at";
+    for (sql, holds) in [(INSERT, true), (UPSERT, false)] {
+        let [first, second] = [1, 2].map(|at| format!("{sql} ?at={at}; UPDATE t"));
+        let turns = [
+            ("t(n): 1; sale(at): now+1", &*first),
+            ("t(n): 2; sale(at): now+1|now+2", &*second),
+        ];
+        let loser = format!("BEGIN; {sql} ?at=3; UPDATE t ?none; ROLLBACK");
+        assert_failures("t(n): 0; sale(at):", turns, &[(&loser, holds)]);
+    }
+}
+
+#[test]
+fn the_snapshot_of_a_transaction_stands_for_results_that_cannot_be_seen() {
+    const ADD: &str = "=> exit 0";
+    for is_sql_known in [true, false] {
+        let read = |process: &mut Participant, commits: u32| {
+            process.summary.record_snapshot(commits, is_sql_known);
+            if is_sql_known {
+                record(&mut process.summary, "SELECT n FROM t", &mut false);
+            }
+        };
+        // Each turn has two commits.
+        let mut program = Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]);
+        for serial in &mut program.serial {
+            for (process, commits) in serial.run.processes.iter_mut().zip([0, 2]) {
+                read(process, commits);
+            }
+        }
+        for (commits, holds) in [(0, true), (1, false), (2, true)] {
+            let mut run = program.run("t(n): 1", &[ADD, "UPDATE t ?55P03 => exit 1"]);
+            read(&mut run.processes[1], commits);
+            let found = result(&program.oracle(), &run, &[]);
+            assert_eq!(found == "holds", holds, "{commits}: {found}");
+        }
+    }
 }
 
 #[test]

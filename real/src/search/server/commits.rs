@@ -96,6 +96,18 @@ fn has_conflict(result: &BatchResult) -> bool {
 }
 
 impl CommitLog {
+    /// Returns who has committed each write so far, apart from those of `process`. A writer is identified
+    /// by its group and by the position of its first commit, so that identical processes are interchangeable.
+    fn commits_of_rivals(&self, run: &Execution<'_>, process: usize) -> Vec<(Arc<str>, usize)> {
+        let writes = self.committed.iter().filter(|t| t.has_written);
+        let writers = Vec::from_iter(writes.map(|t| t.process).filter(|p| *p != process));
+        let identify = |writer: &usize| {
+            let first = writers.iter().take_while(|other| *other != writer).count();
+            (Arc::clone(&run.members[*writer].group), first)
+        };
+        writers.iter().map(identify).collect()
+    }
+
     fn commit(&mut self, process: usize, connection: usize) {
         let open = self.open.remove(&connection).unwrap_or_default();
         if !open.statements.is_empty() {
@@ -274,6 +286,11 @@ impl Listener for CommitLog {
             .extend(errors.map(|error| error.message.to_string().into()));
         if is_starting(run, process) {
             return;
+        }
+        if step.accesses.has_begun {
+            let snapshot = self.commits_of_rivals(run, process);
+            let summary = self.summaries.entry(process).or_default();
+            summary.record_snapshot(snapshot, !step.statements.is_empty());
         }
         let open = self.open.entry(process).or_default();
         summarize_file_step(

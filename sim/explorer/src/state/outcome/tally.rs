@@ -247,9 +247,16 @@ impl GlobalState {
 
     /// Records that a process has ended or crashed.
     pub(crate) fn tally_end(&mut self, process: usize) {
-        if self.race.is_some() {
-            self.update_tally(process, |tally| tally.summary.close());
-        }
+        let Some(race) = &self.race else {
+            return;
+        };
+        let has_serial_runs = race.serial_results.most_writes.is_some();
+        self.update_tally(process, |tally| {
+            tally.summary.close();
+            if has_serial_runs {
+                tally.summary.forget_replies();
+            }
+        });
     }
 
     /// Returns a number that grows whenever a write that matched a row is committed.
