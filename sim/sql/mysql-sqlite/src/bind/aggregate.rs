@@ -2,6 +2,7 @@
 
 use rowlock_model::{DbError, Dialect, Value};
 
+use super::function::with_fractional_digits;
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause};
 use crate::errors;
@@ -124,7 +125,11 @@ impl Binder<'_> {
         for key in &call.order {
             order.push(self.order_key(key)?);
         }
-        let mut args: Vec<Expr> = args.into_iter().map(|arg| arg.expr).collect();
+        let value = |arg: TypedExpr| match kind {
+            AggregateKind::GroupConcat => with_fractional_digits(arg),
+            _ => arg.expr,
+        };
+        let mut args: Vec<Expr> = args.into_iter().map(value).collect();
         if kind == AggregateKind::GroupConcat && args.len() == 1 {
             let separator = call.separator.as_deref().unwrap_or(",");
             args.push(Expr::Const(Value::text(separator)));

@@ -3,6 +3,7 @@
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::Binder;
+use super::function::with_fractional_digits;
 use super::rules::{self, TypedExpr};
 use crate::catalog::ConflictAction;
 use crate::errors;
@@ -317,7 +318,11 @@ impl Binder<'_> {
         let collation = rules::collation(&expr.ty, &pattern.ty);
         let matches = Expr::Match {
             kind,
-            parts: Box::new((expr.expr, pattern.expr, escape)),
+            parts: Box::new((
+                with_fractional_digits(expr),
+                with_fractional_digits(pattern),
+                escape,
+            )),
             collation,
             negated,
         };

@@ -180,6 +180,22 @@ fn needs_binary_collation(function: Function, args: &[TypedExpr], result: &Ty) -
     }
 }
 
+/// Returns whether a function of MySQL or MariaDB reads its temporal arguments as strings.
+fn reads_strings(function: Function, args: &[TypedExpr], result: &Ty) -> bool {
+    use Function as F;
+    match function {
+        F::ByteLength | F::CharLength | F::Instr | F::Locate | F::FindInSet | F::Crc32 => true,
+        // With a number among its arguments, `FIELD` compares numbers.
+        F::Field => !args.iter().any(|arg| {
+            matches!(
+                arg.ty.kind,
+                Kind::Int | Kind::Unsigned | Kind::Decimal(_) | Kind::Double
+            )
+        }),
+        _ => matches!(result.kind, Kind::Text | Kind::Bytes),
+    }
+}
+
 impl Binder<'_> {
     pub(super) fn pure_call(
         &mut self,
@@ -264,6 +280,10 @@ impl Binder<'_> {
         if !self.is_sqlite() && needs_binary_collation(function, &args, &ty) {
             return errors::unsupported(format!("{name} with a binary collation"), at);
         }
+        // MySQL first converts a string constant to the temporal type, but MariaDB does not.
+        if function == F::StrCmp && args.iter().any(|arg| has_fractional_digits(&arg.ty)) {
+            return errors::unsupported("STRCMP of a time with fractional seconds", at);
+        }
         if json::takes_type_mask(function) {
             return self.json_call_with_mask(function, args, ty, call);
         }
@@ -278,7 +298,7 @@ impl Binder<'_> {
         let args = match (function, self.is_sqlite()) {
             // The arguments are compared and returned in a common type.
             (F::Greatest | F::Least | F::Coalesce | F::Elt, false) => self.convert_all(args, &ty),
-            (_, false) if matches!(ty.kind, Kind::Text) => {
+            (_, false) if reads_strings(function, &args, &ty) => {
                 args.into_iter().map(with_fractional_digits).collect()
             }
             _ => args.into_iter().map(|arg| arg.expr).collect(),
@@ -573,6 +593,10 @@ fn json_arg_kind(expr: &Expr, ty: &Ty) -> char {
         Expr::Const(Value::Int(_)) if ty.kind == Kind::Int && ty.width.digits == 0 => 'b',
         _ => 'v',
     }
+}
+
+fn has_fractional_digits(ty: &Ty) -> bool {
+    matches!(ty.kind, Kind::DateTime(1..) | Kind::Time(1..))
 }
 
 /// Converts a temporal value with fractional seconds to text, keeping all the digits of its type.
