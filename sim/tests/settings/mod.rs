@@ -275,6 +275,27 @@ fn an_argument_that_is_not_modeled_has_the_position_of_its_call() {
     assert_eq!(found, expected.map(|at| (ErrorClass::Unsupported, at)));
 }
 
+/// The claim library sends these queries before it cancels the statement of a handler.
+#[test]
+fn a_server_of_mysql_or_mariadb_has_a_name_and_an_uptime() {
+    for server in &SERVERS[1..3] {
+        let results = server.run(&[
+            "a: SELECT CONCAT_WS(':', @@hostname, @@port, @@server_id)",
+            "clock: 700",
+            "a: SHOW GLOBAL STATUS LIKE 'Uptime'",
+        ]);
+        let rows = results.iter().flatten().map(|progress| match progress {
+            Progress::Done(response) => response.replies()[0].rows[0].to_vec(),
+            Progress::Blocked | Progress::Paused => Vec::new(),
+        });
+        let expected = [
+            vec!["localhost:3306:1".into()],
+            vec!["Uptime".into(), "700".into()],
+        ];
+        assert_eq!(Vec::from_iter(rows), expected, "{}", server.name);
+    }
+}
+
 #[test]
 fn a_property_cannot_write() {
     for server in &SERVERS {

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use rowlock_engine::database::START_MICROS;
 use rowlock_engine::observation::Observed;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
@@ -124,6 +125,11 @@ impl MySql {
                 let mut result = apply_filter(self.store.flavor, result, filter.as_ref())?;
                 self.fill_in_auto_increments(session, &database, &mut result);
                 result
+            }
+            Show::Uptime => {
+                let seconds = (self.store.now_micros() - START_MICROS).max(0) / 1_000_000;
+                let row = vec![Value::text("Uptime"), Value::text(seconds.to_string())];
+                text_result(&["Variable_name", "Value"], vec![row])
             }
             Show::Processlist => {
                 self.store.observe(Observed::Activity);

@@ -671,6 +671,8 @@ pub enum Show {
         filter: Option<ShowFilter>,
     },
     Processlist,
+    /// `SHOW STATUS LIKE 'Uptime'`. No other status variable is modeled.
+    Uptime,
     Tables {
         schema: Option<Ident>,
         full: bool,

@@ -71,6 +71,12 @@ impl Parser<'_> {
             let like = self.pattern()?;
             return Ok(Show::Variables { global, like });
         }
+        if self.eat_word("STATUS")
+            && let Some(pattern) = self.pattern()?
+            && pattern.eq_ignore_ascii_case("Uptime")
+        {
+            return Ok(Show::Uptime);
+        }
         crate::errors::unsupported("this SHOW statement", at)
     }
 
