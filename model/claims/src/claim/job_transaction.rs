@@ -186,7 +186,7 @@ impl<H: Host> JobTransaction<H> {
 
     /// Ends the statement that a handler may have left running when its future was dropped.
     pub(super) async fn stop_statement(&mut self) {
-        if let (Some(session), Some(connection)) = (self.server_session, &mut self.connection) {
+        if let (Some(session), Some(connection)) = (&self.server_session, &mut self.connection) {
             // This future is large, and rarely needed.
             Box::pin(session.stop(&self.pool, connection)).await;
         }
