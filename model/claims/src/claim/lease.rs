@@ -95,7 +95,7 @@ pub(super) struct Shared<H: Host> {
     table: Table,
     sql_options: SqlOptions,
     fence: Option<Arc<str>>,
-    /// The `fence` column, if claims [start it](first_fence) at another value than 0.
+    /// The `fence` column, if claims raise it to their [first fence](first_fence).
     started_fence: Option<Arc<str>>,
     closed: Lock<bool>,
     /// Whether the lease column has been found to round [signed](Expiries::Signed) expiries.
@@ -110,7 +110,8 @@ impl<H: Host> Shared<H> {
         Params {
             expiry_micros: self.expiries.of_claim(self.options.lease, now_micros),
             first_fence: match self.expiries {
-                // A single statement fails unless the lease column keeps the signature.
+                // A single statement succeeds only if the lease column keeps the signature, which
+                // already tells the claims apart.
                 Expiries::Signed { .. } => 0,
                 _ => first_fence(now_micros),
             },

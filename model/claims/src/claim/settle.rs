@@ -106,9 +106,9 @@ impl Job {
         )
     }
 
-    /// Records that the claim has started the fencing counter in `column` at `first`, if that was 0.
+    /// Records that the claim has raised the fencing counter in `column` to `first`, if it was lower.
     pub(super) fn start_fence(&mut self, column: &str, first: i64) {
-        if self.fence == Some(0) {
+        if self.fence.is_some_and(|fence| fence < first) {
             self.fence = Some(first);
             let values = self.columns.iter().zip(self.row.iter());
             let values = values.map(|(other, value)| match &*other.name {

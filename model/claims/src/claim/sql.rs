@@ -19,7 +19,7 @@ pub(super) enum Arg {
     Expiry,
     /// Whether a claim accepts that the lease column rounds its expiry.
     MayRound,
-    /// The value at which a claim starts the `fence` column of a new row.
+    /// The value to which a claim raises a lower `fence` column before it increments that.
     FirstFence,
     /// The lease duration, as an interval.
     Lease,

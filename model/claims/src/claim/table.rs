@@ -237,8 +237,8 @@ impl Table {
 
     /// Sets a dedicated column for the fencing token, the counter that every claim of a lease
     /// increments and that identifies the current holder. By default the attempt column serves as
-    /// that counter. Use a dedicated column if other code resets the attempt column. The first claim of
-    /// a row may raise it from 0 to any number up to 15,625, which tells the row from others of its id.
+    /// that counter. Use a dedicated column if other code resets the attempt column. A claim may also
+    /// raise it to any number up to 15,625, which tells the row from an earlier one with the same id.
     #[must_use]
     pub fn fence(mut self, column: impl Into<Arc<str>>) -> Table {
         self.fence = Some(column.into());

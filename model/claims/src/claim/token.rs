@@ -4,8 +4,9 @@
 //! same id. A fencing token therefore also has the expiry that the row has while the claim lasts.
 //! [`Expiries`] makes that value differ from the one that a claim of a new row writes.
 //!
-//! That needs the fraction of the expiry if other code replaces a row whose lease is running. In case
-//! the lease column drops it, a `fence` column [starts at that fraction](first_fence) instead of 0.
+//! If other code replaces a row whose lease is running, both rows can be claimed in one second, and only
+//! the fractions of their expiries differ. The lease column may drop those, so a claim also records the
+//! fraction [in the `fence` column](first_fence), if the table has one.
 
 use std::time::Duration;
 
@@ -140,8 +141,9 @@ pub(super) enum Expiries {
     ByServer,
     /// The worker reads its clock after it has locked the row, so a later claim writes a later expiry.
     /// It does not learn how many digits the column has kept, so its token is a range. A worker whose
-    /// clock is behind can write into that range, so the row's digits must also begin those that were
-    /// written. Two claims are told apart if the first lease had expired, or if they are 64 microseconds
+    /// clock is behind can write into that range, so the row's expiry, as text without trailing zeros,
+    /// must also be a prefix of the written one. For example, `.12` matches `.123400`, but `.1233` does
+    /// not. Two claims are told apart if the first lease had expired, or if they are 64 microseconds
     /// apart in a column with six digits.
     Ordered,
     /// The worker claims with a single statement, which can arrive long after it has read its clock.
@@ -282,8 +284,8 @@ impl LeaseDuration {
     }
 }
 
-/// Returns the value that a claim at `now_micros` puts in place of the 0 in the `fence` column of a new
-/// row, before it increments that. It is less than half of the limit of a `smallint`.
+/// Returns the value to which a claim at `now_micros` raises a lower `fence` column, such as that of a
+/// new row, before it increments the column. The value is less than half of the limit of a `smallint`.
 pub(super) fn first_fence(now_micros: i64) -> i64 {
     step_in_second(now_micros)
 }

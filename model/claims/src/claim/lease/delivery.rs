@@ -69,7 +69,8 @@ pub struct LeaseDelivery<H: Host> {
     pub(super) shared: Arc<Shared<H>>,
     pub(super) job: Job,
     pub(super) slot: SlotKey,
-    /// Is kept for as long as a statement may be sent with the token of this claim.
+    /// Reserves the id and the counter of this claim in the process, for as long as a statement may be
+    /// sent with its token.
     pub(super) registration: Option<KeyGuard>,
     /// Whether the job still needs an outcome. False once one was stored, or may have been stored
     /// before the connection was lost, and after `forget`.

@@ -14,7 +14,7 @@ use crate::claim::pool::Pooled;
 use crate::claim::sql::Params;
 
 impl<H: Host> Shared<H> {
-    /// Returns whether `selected` shows a `fence` column of one byte, which must start at 0.
+    /// Returns whether `selected` shows a `fence` column of one byte, which has no room for a first fence.
     pub(super) fn has_tiny_fence(&self, selected: &QueryResult) -> bool {
         let mut columns = selected.columns.iter();
         let fence = columns.find(|column| Some(&column.name) == self.started_fence.as_ref());

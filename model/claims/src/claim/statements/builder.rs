@@ -119,7 +119,7 @@ impl<'t> SqlBuilder<'t> {
         self.timestamp_type != TimestampType::Microseconds
     }
 
-    /// Returns the `fence` column if claims start it at [`Arg::FirstFence`].
+    /// Returns the `fence` column if claims raise it to [`Arg::FirstFence`].
     pub(in crate::claim) fn started_fence(&self) -> Option<&'t Arc<str>> {
         self.fence
             .filter(|fence| self.table.fence.as_ref() == Some(fence) && self.has_timestamps())
@@ -414,6 +414,7 @@ impl<'t> SqlBuilder<'t> {
             w.arg(held(TokenPart::Earliest))
                 .raw(" AND ")
                 .arg(held(TokenPart::Latest));
+            // This is the test for a prefix of `Expiries::Ordered`. Null digits match every row.
             if self.options.clock == Clock::Host {
                 w.raw(" AND COALESCE(LOCATE(TRIM(TRAILING '0' FROM ");
                 w.ident(lease).raw("), ").arg(held(TokenPart::Digits));

@@ -174,9 +174,8 @@ impl SqlBuilder<'_> {
         for column in self.counter_columns() {
             w.raw(", ").ident(column).raw(" = ");
             if Some(column) == self.started_fence() {
-                w.raw("CASE WHEN ").column("target", column);
-                w.raw(" = 0 THEN ").arg(Arg::FirstFence).raw(" ELSE ");
-                w.column("target", column).raw(" END + 1");
+                w.raw("greatest(").column("target", column).raw(", ");
+                w.arg(Arg::FirstFence).raw(") + 1");
             } else {
                 w.column("target", column).raw(" + 1");
             }

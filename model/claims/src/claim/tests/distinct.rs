@@ -5,12 +5,13 @@ use std::time::Duration;
 use super::*;
 use crate::fake::Call;
 
-/// Returns a server on which each claim finds a new row with the id 7, and whose `fence` has this type.
-fn server(fence_type: &'static str) -> FakeHost {
+/// Returns a server on which each claim finds a new row with the id 7, and whose `fence` has this type
+/// and default.
+fn server(fence_type: &'static str, default: i64) -> FakeHost {
     let host = FakeHost::new(NOW, move |call: &Call| {
         Ok(match call.sql.split(' ').next() {
             Some("SELECT") => {
-                let row = [7.into(), 1.into(), 0.into()];
+                let row = [7.into(), 1.into(), default.into()];
                 let mut result = rows(&["id", "attempt", "fence"], &[&row]);
                 let mut columns = result.columns.to_vec();
                 columns[2].type_name = fence_type.into();
@@ -46,7 +47,7 @@ async fn counter(host: &FakeHost, delivery: &mut LeaseDelivery<FakeHost>) -> i64
 
 #[test]
 fn unsettled_claims_of_one_process_have_different_counters() {
-    let host = server("int");
+    let host = server("int", 0);
     let pool = Pool::new(host.clone(), 1);
     host.run(async {
         let mut deliveries = Vec::new();
@@ -65,8 +66,13 @@ fn unsettled_claims_of_one_process_have_different_counters() {
 #[test]
 fn a_fence_starts_at_the_fraction_of_the_second_if_it_has_room() {
     // A step is 64 microseconds, and the claims come 250 ms and 251 ms after a whole second.
-    for (fence_type, expected) in [("int", [3_906, 3_921]), ("tinyint unsigned", [0, 0])] {
-        let host = server(fence_type);
+    for (fence_type, default, expected) in [
+        ("int", 0, [3_906, 3_921]),
+        ("int", 1, [3_906, 3_921]),
+        ("int", 20_000, [20_000, 20_000]),
+        ("tinyint unsigned", 0, [0, 0]),
+    ] {
+        let host = server(fence_type, default);
         host.run(async {
             for first in expected {
                 let pool = Pool::new(host.clone(), 1);

@@ -219,7 +219,7 @@ fn separate_fence_is_incremented_with_attempt() {
     assert!(claim(&texts).contains(
         "UPDATE \"work\".\"job\" AS target SET \"until\" = $2, \
          \"attempt\" = target.\"attempt\" + 1, \
-         \"claims\" = CASE WHEN target.\"claims\" = 0 THEN $3 ELSE target.\"claims\" END + 1"
+         \"claims\" = greatest(target.\"claims\", $3) + 1"
     ));
     assert_eq!(
         settle(&texts, Settlement::Ack),

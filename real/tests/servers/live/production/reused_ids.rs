@@ -101,7 +101,7 @@ impl<'a, DB: TestDriver> Jobs<'a, DB> {
         };
         db.run(&format!(
             "CREATE TABLE {name} (id {id} PRIMARY KEY, attempt int NOT NULL DEFAULT 1, \
-                 fence int NOT NULL DEFAULT 0, due {time}, locked_until {time});
+                 fence smallint NOT NULL DEFAULT 1, due {time}, locked_until {time});
              CREATE TABLE dead_{name} (id {id})"
         ))
         .await;
