@@ -250,8 +250,9 @@ impl GlobalState {
         let judgment = race.serial_results.judge(&jumps, judge_with);
         let has_deadlock = run.processes.iter().any(|p| p.summary.has_deadlocked());
         let missing_order = race.serial_results.missing_order.as_ref();
-        let mut both = missing_order.zip(judgment.as_ref()).into_iter();
-        if both.any(|(order, judgment)| order.may_explain(&judgment.finding)) {
+        if let (Some(order), Some(judgment)) = (missing_order, &judgment)
+            && order.may_explain(&judgment.finding)
+        {
             self.findings.has_undecided_run = true;
             return Ok(None);
         }
