@@ -32,6 +32,8 @@ const SETUP: &str = "
     CREATE FUNCTION by_array() RETURNS int LANGUAGE plpgsql AS 'DECLARE j job[]; BEGIN RETURN 1; END';
     CREATE FUNCTION claim() RETURNS SETOF job LANGUAGE plpgsql
         AS 'DECLARE j job; BEGIN UPDATE job SET n = 1 RETURNING * INTO j; RETURN NEXT j; END';
+    CREATE FUNCTION log_and_claim() RETURNS SETOF job LANGUAGE plpgsql
+        AS 'BEGIN INSERT INTO log VALUES (1); RETURN QUERY SELECT * FROM claim(); END';
     CREATE FUNCTION whole_n() RETURNS bigint LANGUAGE plpgsql
         AS 'DECLARE j job; BEGIN SELECT * INTO j FROM job; RETURN (j).n; END';
     CREATE FUNCTION first_n() RETURNS bigint LANGUAGE plpgsql
@@ -168,6 +170,10 @@ fn a_variable_with_the_row_type_of_a_locked_table_does_not_pass() {
         "SELECT pg_advisory_lock(1)|SELECT id FROM claim()",
         MIGRATION,
     ]);
+    assert_holds(&[
+        "SELECT pg_advisory_lock(1)|SELECT id FROM log_and_claim()",
+        "BEGIN|LOCK log, job|COMMIT",
+    ]);
 }
 
 #[test]
@@ -203,6 +209,35 @@ fn a_function_whose_field_changes_its_type_does_not_pass() {
     }
     let twice = "SELECT n_of(job) FROM job|SELECT n_of(job) FROM job";
     assert_unsupported(&[twice, MIGRATION], "42804");
+}
+
+#[test]
+fn a_function_that_is_replaced_together_with_the_type_passes() {
+    const RETYPE: &str = "ALTER TABLE job ALTER n TYPE bigint";
+    let replacement = |name: &str| {
+        let definition = &SETUP[SETUP.find(&format!("FUNCTION {name}(")).unwrap()..];
+        let end = definition.find("END'").unwrap();
+        format!("CREATE OR REPLACE {}END'", &definition[..end])
+    };
+    let passes = |request, migration: String| {
+        let found = check(&[request, migration.leak()]);
+        let is_incomplete = matches!(found.verdict, Verdict::Incomplete(_));
+        assert!(is_incomplete || found.verdict == Verdict::Holds, "{found}");
+        !is_incomplete
+    };
+    for (name, request) in [
+        ("n_of", "SELECT n_of(job) FROM job"),
+        ("by_column", "SELECT by_column()"),
+    ] {
+        let replace = replacement(name);
+        assert!(passes(request, format!("{RETYPE}; {replace}")), "{name}");
+        assert!(passes(request, format!("{replace}; {RETYPE}")), "{name}");
+        assert!(!passes(request, format!("{replace}|{RETYPE}")), "{name}");
+        assert!(!passes(request, format!("{RETYPE}|{replace}")), "{name}");
+    }
+    // A call that waits for the table inside the function goes on with its old statements.
+    let migration = format!("BEGIN|{RETYPE}|{}|COMMIT", replacement("first_n"));
+    assert!(!passes("SELECT first_n()", migration));
 }
 
 #[test]

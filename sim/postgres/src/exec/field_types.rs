@@ -10,6 +10,9 @@
 //!
 //! A connection of a pool may also have run the statement before the check began. A search in which a
 //! field has had two types therefore cannot pass on the simulator, even if no session has seen both.
+//!
+//! Replacing the function discards its cached statements. That is no remedy if the function queries the row
+//! itself, because a call that waits there for the migration goes on with the old statements.
 
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
@@ -18,6 +21,7 @@ use rowlock_engine::discovery;
 use rowlock_engine::omission::Restriction;
 use rowlock_engine::world::Digest;
 use rowlock_model::DbError;
+use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::{VariableKind, Variables};
 use rustc_hash::FxHashMap;
@@ -30,7 +34,8 @@ use crate::storage::catalog::Schema;
 const EARLIER_CALLS: Restriction = Restriction::Unchecked(
     "a field that a PL/pgSQL function or trigger reads changes its type, so a connection that has \
      run it before the check can fail with 42804\n\
-     replace the function in the transaction that changes the type, and check that on a real server",
+     replace the function in the transaction that changes the type, or, if it queries that table itself, \
+     let it read the column into a variable of the new type",
 );
 
 /// A field of a record variable that a statement reads.
@@ -43,6 +48,8 @@ pub(crate) struct FieldUse {
     key: u128,
     /// A hash of the field's type.
     ty: u128,
+    /// Whether the row comes from the caller, as `NEW` and an argument do, and not from a query of the function.
+    is_given: bool,
 }
 
 /// The types that record fields have had in any session. They are not part of the state, so undo
@@ -90,6 +97,8 @@ pub(super) fn field_uses(
                 key: hash(&(&name, statement, planned.definitions(schema))),
                 ty: hash(&ty),
                 name,
+                is_given: matches!(variable.kind, VariableKind::Value(..))
+                    || matches!(&*variable.name, "new" | "old"),
             });
         };
         match &variable.kind {
@@ -136,6 +145,7 @@ impl Exec<'_> {
     pub(super) fn check_field_types(
         &mut self,
         planned: &Planned,
+        routine: &Routine,
         copy: &impl Hash,
     ) -> Result<(), Stop> {
         // A setup may have been recorded from several sessions.
@@ -143,7 +153,8 @@ impl Exec<'_> {
             return Ok(());
         }
         for field in &planned.field_uses {
-            let key = hash(&(field.key, copy));
+            let version = field.is_given.then_some((routine.id.0, routine.revision));
+            let key = hash(&(field.key, version, copy));
             if self.store.tracks_only_observed && !self.store.field_types.has_changed {
                 self.store.field_types.record(key, field.ty);
                 continue;

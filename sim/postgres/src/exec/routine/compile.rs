@@ -20,7 +20,7 @@ use rowlock_sql_postgres::plan::variable_type;
 
 use crate::exec::field_types::hash;
 use crate::exec::{Exec, Stop};
-use crate::{RelId, Suspended, Tag};
+use crate::{LockMode, RelId, Suspended, Tag};
 
 /// The restriction of a search in which a function has needed the row type of a locked table.
 const LOCKED_ROW_TYPE: Restriction = Restriction::Unchecked(
@@ -33,7 +33,7 @@ const LOCKED_ROW_TYPE: Restriction = Restriction::Unchecked(
 const CHANGED_DECLARATION: Restriction = Restriction::Unchecked(
     "a column or a type that a PL/pgSQL declaration names is changed or dropped, so a call can fail \
      depending on when its connection first called the function\n\
-     replace the function in the transaction that makes the change, with the type written out",
+     replace the function in the transaction that makes the change",
 );
 
 impl Exec<'_> {
@@ -50,7 +50,7 @@ impl Exec<'_> {
         self.check_declarations(routine);
         let locked = self.locked_row_types(routine)?;
         let result = body(self);
-        if !locked.into_iter().all(|table| self.covers_wait_for(table)) {
+        if !locked.is_empty() && !self.covers_wait_for(&locked) {
             self.store.differences.record_omission(LOCKED_ROW_TYPE);
         }
         result
@@ -64,15 +64,20 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Returns whether the search tries a wait for `table` in this call anyway. That is so if the
-    /// function has gone on to wait for that table, as one that claims a job does. If the call is
-    /// paused, the run without that pause decides.
-    fn covers_wait_for(&self, table: RelId) -> bool {
-        match self.run.suspended_state() {
-            Some(Suspended::Lock(tag, _)) => *tag == Tag::Relation(table),
-            Some(Suspended::Pause(..)) => true,
-            _ => false,
-        }
+    /// Returns whether the search tries a wait for the `locked` tables in this call anyway. That is so if
+    /// the function has gone on to wait for such a table, as one that claims a job does, or for the session
+    /// that holds it. If the call is paused, the run without that pause decides.
+    fn covers_wait_for(&self, locked: &[RelId]) -> bool {
+        let awaited = match self.run.suspended_state() {
+            Some(Suspended::Lock(tag, _)) => *tag,
+            Some(Suspended::Pause(..)) => return true,
+            _ => return false,
+        };
+        let blockers = self.store.blockers(self.session);
+        locked.iter().map(|table| Tag::Relation(*table)).all(|tag| {
+            let mut modes = blockers.iter().map(|it| self.store.held_modes(*it, tag));
+            tag == awaited || modes.any(|held| held.contains(LockMode::AccessExclusive))
+        })
     }
 
     /// Returns the tables whose row types the function needs, and for which the session would have to
@@ -157,7 +162,7 @@ impl Exec<'_> {
             return;
         }
         let seen = &mut self.store.declared_types;
-        seen.record(hash(&(routine.id.0, &routine.source)), hash(&meanings));
+        seen.record(hash(&(routine.id.0, routine.revision)), hash(&meanings));
         if seen.has_changed {
             self.store.differences.record_omission(CHANGED_DECLARATION);
         }

@@ -59,6 +59,12 @@ impl Exec<'_> {
         Ok(routine)
     }
 
+    /// Returns the revision that the function `id` has after it has been created, replaced or altered.
+    fn next_revision(&self, id: RoutineId) -> u32 {
+        let existing = self.schema.routines.get(&id);
+        existing.map_or(0, |old| old.revision + 1)
+    }
+
     /// Creates or replaces a function.
     pub(in crate::exec) fn create_routine(
         &mut self,
@@ -95,6 +101,7 @@ impl Exec<'_> {
         let new = Arc::new(Routine {
             id,
             has_ordinary_owner,
+            revision: self.next_revision(id),
             ..new.clone()
         });
         if !existing.is_null() {
@@ -127,7 +134,10 @@ impl Exec<'_> {
         })?;
         self.store
             .await_catalog_row(self.run, CatalogRow::Routine(new.id))?;
-        let new = Arc::new(self.with_current_path(new)?);
+        let new = Arc::new(Routine {
+            revision: self.next_revision(new.id),
+            ..self.with_current_path(new)?
+        });
         if is_renamed == Value::Bool(true) {
             // The text of the expressions that call it would keep the old name.
             if !self.callers(&new).is_empty() {

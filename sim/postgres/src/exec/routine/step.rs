@@ -674,7 +674,8 @@ impl Exec<'_> {
         // The server compiles a function separately for each trigger and list of argument types.
         if !planned.field_uses.is_empty() {
             let signature = argument_signature(&types[..frame.arg_count]);
-            self.check_field_types(&planned, &(text.span.end, &frame.trigger, signature))?;
+            let copy = (text.span.end, &frame.trigger, signature);
+            self.check_field_types(&planned, frame.routine, &copy)?;
         }
         self.check_size_use(&planned.plan, &types)?;
         Ok((planned, values))

@@ -73,6 +73,7 @@ impl Binder<'_> {
             returns_any_record: false,
             security_definer: create.security == Some(ast::FunctionSecurity::Definer),
             has_ordinary_owner: false,
+            revision: 0,
             source: "".into(),
             body: Body::Sql(Arc::default()),
         };
@@ -694,6 +695,7 @@ impl Binder<'_> {
             returns_any_record: false,
             security_definer: false,
             has_ordinary_owner: false,
+            revision: 0,
             source: Arc::clone(&block.source),
             body: Body::Plpgsql(Arc::clone(&block.body)),
         };

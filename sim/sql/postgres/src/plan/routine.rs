@@ -130,6 +130,8 @@ pub struct Routine {
     /// Whether the function has been given to a role that is not a superuser. The privileges of such
     /// an owner are not modeled, which matters if the function is or becomes `SECURITY DEFINER`.
     pub has_ordinary_owner: bool,
+    /// How often the function has been replaced or altered. Each time, every connection compiles it again.
+    pub revision: u32,
     /// The body as text.
     pub source: Arc<str>,
     /// The body.
