@@ -120,6 +120,8 @@ except FileExistsError:
 for (job,) in db.execute("SELECT id FROM job").fetchall():
     os.write(3, b"handled\\n")
     db.execute("DELETE FROM job WHERE id = ?", [job])
+if os.path.exists(lock):
+    os.unlink(lock)
 """
 
 
