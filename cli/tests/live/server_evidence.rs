@@ -25,7 +25,9 @@ fn assert_verdicts(server: &str, cases: &[(String, &str)], code: i32) -> Result<
     let (lines, _) = check(&scenarios, &["--on", server], code)?;
     let found = Vec::from_iter(lines.iter().filter(|line| line["type"] == "case"));
     assert_eq!(found.len(), cases.len(), "{lines:?}");
-    for (case, (text, verdict)) in found.iter().zip(cases) {
+    for (number, (text, verdict)) in cases.iter().enumerate() {
+        let file = format!("./{number}.toml");
+        let case = found.iter().find(|case| case["file"] == *file).unwrap();
         assert_eq!(case["verdict"], *verdict, "{text}\n{case}");
     }
     Ok(())
