@@ -128,12 +128,13 @@ impl Comparison<'_> {
         let classes = BTreeSet::from_iter(self.actors_of(process).map(|actor| &actor.class));
         let replies = self.run.processes[process].summary.replies();
         let is_generated = |table: &TableName, column: &str| self.is_generated(table, column);
+        let is_table = |name: &TableName| self.tables.iter().any(|table| name.matches(&table.name));
         self.oracle.samples.iter().any(|serial| {
             serial.processes.iter().enumerate().any(|(at, peer)| {
                 let actors = serial.actors.iter().filter(|a| a.process == at);
                 BTreeSet::from_iter(actors.map(|actor| &actor.class)) == classes
                     && succeeds(serial, at)
-                    && replies.agree_with(peer.summary.replies(), is_generated)
+                    && replies.agree_with(peer.summary.replies(), is_generated, is_table)
             })
         })
     }

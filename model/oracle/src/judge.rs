@@ -117,6 +117,7 @@ fn apply_rules(
         oracle,
         forms,
         run: outcome,
+        tables: &run.tables,
     };
     if comparison.is_serial() {
         return overwrite(oracle, run, accesses, dialect);

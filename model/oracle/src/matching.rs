@@ -13,7 +13,7 @@ use rowlock_model::finding::Subject;
 use crate::form::{Canonicalizer, Form, count};
 use crate::lines::{Line, Source};
 use crate::outcome::{Actor, Class, Outcome, Sample};
-use crate::{AnswerKind, Oracle};
+use crate::{AnswerKind, Oracle, Table};
 
 /// A concurrent run, together with the serial runs that it is compared with, and the rules for when
 /// two values, such as generated keys or nearby timestamps, count as equal.
@@ -21,6 +21,8 @@ pub(crate) struct Comparison<'a> {
     pub(crate) oracle: &'a Oracle,
     pub(crate) forms: Canonicalizer<'a>,
     pub(crate) run: Outcome,
+    /// The tables at the end of the concurrent run.
+    pub(crate) tables: &'a [Table],
 }
 
 /// A candidate match between the concurrent run and one serial run. `ours` has the rows, effects

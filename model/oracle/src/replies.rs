@@ -1,6 +1,7 @@
 //! Records what the database has replied to a process, so that the judge can tell whether a race has
 //! changed anything for that process apart from its conflicts.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::sql_text::{Statement, TableName, Verb, names_clock, shape};
@@ -30,6 +31,30 @@ enum Reply {
     Found(u64),
     /// It has only done what it was told, like `SET`, or an `INSERT` that updates no row.
     Done(Arc<Insertion>),
+    /// It has returned rows that the backend cannot see.
+    Unseen(Arc<Read>),
+}
+
+/// For each table that other processes have changed, a hash that identifies their commits to it.
+pub(crate) type Snapshot = Arc<BTreeMap<Arc<str>, u64>>;
+
+/// What determines the rows of a query.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Read {
+    /// The tables and views that it reads, or `None` if its SQL is unknown.
+    names: Option<Vec<TableName>>,
+    snapshot: Snapshot,
+}
+
+impl Read {
+    /// Returns whether the same query has found the same rows in `other`. A view may depend on any table.
+    fn is_like(&self, other: &Read, is_table: impl Fn(&TableName) -> bool) -> bool {
+        let names = self.names.as_ref().filter(|all| all.iter().all(is_table));
+        let is_read = |table: &str| names.is_none_or(|all| all.iter().any(|n| n.matches(table)));
+        let [ours, theirs] = [self, other].map(|read| read.snapshot.iter());
+        let ours = ours.filter(|(table, _)| is_read(table));
+        ours.eq(theirs.filter(|(table, _)| is_read(table)))
+    }
 }
 
 /// The rows that a statement has inserted, if any.
@@ -68,9 +93,9 @@ pub(crate) struct Replies {
     list: Vec<(u64, Reply)>,
     /// Whether `list` lacks later replies.
     is_cut_off: bool,
-    /// A number that stands for the rows of a result if the backend cannot see them. See
+    /// What the current transaction can see, if the backend cannot see the rows of its results. See
     /// [`StatementSummary::record_snapshot`](crate::StatementSummary::record_snapshot).
-    snapshot: u64,
+    snapshot: Option<Snapshot>,
 }
 
 /// Returns whether a statement only asks for the time or a generated key, which may differ in any run.
@@ -109,9 +134,12 @@ impl Replies {
         let is_insertion = verb == Verb::Insert && !statement.has_phrase(&["update"]);
         let reply = if is_insertion || !(has_rows || verb.is_write()) {
             Reply::Done(Arc::new(Insertion::new(statement, result)))
+        } else if let Some(snapshot) = self.snapshot.clone().filter(|_| has_rows) {
+            let names = read_tables(statement).into_iter().chain(statement.table());
+            let names = Some(names.collect());
+            Reply::Unseen(Arc::new(Read { names, snapshot }))
         } else {
-            let rows = has_rows.then_some((&result.rows, self.snapshot));
-            Reply::Found(hash((result.affected, rows)))
+            Reply::Found(hash((result.affected, &result.rows)))
         };
         self.push(Some(statement), reply);
     }
@@ -125,10 +153,11 @@ impl Replies {
         self.push(statement, Reply::Found(hash(&error.code)));
     }
 
-    pub(crate) fn record_snapshot(&mut self, snapshot: u64, is_sql_known: bool) {
-        self.snapshot = snapshot;
+    pub(crate) fn record_snapshot(&mut self, snapshot: Snapshot, is_sql_known: bool) {
+        self.snapshot = Some(Arc::clone(&snapshot));
         if !is_sql_known {
-            self.push(None, Reply::Found(snapshot));
+            let names = None;
+            self.push(None, Reply::Unseen(Arc::new(Read { names, snapshot })));
         }
     }
 
@@ -147,10 +176,12 @@ impl Replies {
     /// Returns whether the process has learned nothing, apart from its conflicts, that it does not learn in
     /// the run with the replies `serial`. It may have stopped earlier. `is_generated` tells whether a column
     /// of a table holds generated values, which are not compared in the rows that the process has inserted.
+    /// `is_table` tells a table from a view.
     pub(crate) fn agree_with(
         &self,
         serial: &Replies,
         is_generated: impl Fn(&TableName, &str) -> bool,
+        is_table: impl Fn(&TableName) -> bool,
     ) -> bool {
         let agrees = |(at, (shape, reply)): (usize, &(u64, Reply))| {
             let earlier = self.list[..at].iter().filter(|(other, _)| other == shape);
@@ -158,6 +189,9 @@ impl Replies {
                 (Reply::Conflict, _) | (Reply::Done(_), None) => true,
                 (Reply::Done(ours), Some(Reply::Done(theirs))) => {
                     ours.is_like(theirs, &is_generated)
+                }
+                (Reply::Unseen(ours), Some(Reply::Unseen(theirs))) => {
+                    ours.is_like(theirs, &is_table)
                 }
                 (ours, theirs) => Some(ours) == theirs,
             }

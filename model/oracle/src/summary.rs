@@ -275,10 +275,14 @@ impl StatementSummary {
     }
 
     /// Records that the process begins a transaction on an embedded SQLite, whose results Rowlock cannot see.
-    /// `snapshot` identifies the commits of other processes that precede the transaction, and stands for the
-    /// rows that its queries return. `is_sql_known` tells whether those queries will be [recorded](Self::record).
-    pub fn record_snapshot(&mut self, snapshot: impl Hash, is_sql_known: bool) {
-        self.replies.record_snapshot(hash(snapshot), is_sql_known);
+    /// For each table that other processes have changed, `commits` identifies those commits, which stand for the
+    /// rows that a query of that table returns. `is_sql_known` tells whether the queries will be [recorded](Self::record).
+    pub fn record_snapshot(&mut self, commits: &BTreeMap<Arc<str>, impl Hash>, is_sql_known: bool) {
+        let each = commits
+            .iter()
+            .map(|(table, own)| (Arc::clone(table), hash(own)));
+        self.replies
+            .record_snapshot(Arc::new(each.collect()), is_sql_known);
     }
 
     fn record_reply(

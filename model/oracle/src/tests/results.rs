@@ -1,6 +1,7 @@
 //! Tests of the judge's rules. Most tests are tables in which each row describes one run and its
 //! expected result.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::http::Response;
@@ -1742,25 +1743,32 @@ fn the_generated_values_of_an_own_row_do_not_compete_with_a_conflict() {
 #[test]
 fn the_snapshot_of_a_transaction_stands_for_results_that_cannot_be_seen() {
     const ADD: &str = "=> exit 0";
-    for is_sql_known in [true, false] {
+    let state = |n| format!("t(n): {n}; price(n): 1");
+    for (query, may_read_t) in [
+        (Some("SELECT n FROM t"), true),
+        (Some("SELECT n FROM a_view"), true),
+        (Some("SELECT n FROM price"), false),
+        (None, true),
+    ] {
         let read = |process: &mut Participant, commits: u32| {
-            process.summary.record_snapshot(commits, is_sql_known);
-            if is_sql_known {
-                record(&mut process.summary, "SELECT n FROM t", &mut false);
+            let snapshot = BTreeMap::from([("t".into(), commits)]);
+            process.summary.record_snapshot(&snapshot, query.is_some());
+            if let Some(query) = query {
+                record(&mut process.summary, query, &mut false);
             }
         };
-        // Each turn has two commits.
-        let mut program = Program::new("t(n): 0", [("t(n): 1", ADD), ("t(n): 2", ADD)]);
+        // Each turn has two commits to `t`.
+        let mut program = Program::new(&state(0), [(&state(1), ADD), (&state(2), ADD)]);
         for serial in &mut program.serial {
             for (process, commits) in serial.run.processes.iter_mut().zip([0, 2]) {
                 read(process, commits);
             }
         }
-        for (commits, holds) in [(0, true), (1, false), (2, true)] {
-            let mut run = program.run("t(n): 1", &[ADD, "UPDATE t ?55P03 => exit 1"]);
+        for (commits, holds) in [(0, true), (1, !may_read_t), (2, true)] {
+            let mut run = program.run(&state(1), &[ADD, "UPDATE t ?55P03 => exit 1"]);
             read(&mut run.processes[1], commits);
             let found = result(&program.oracle(), &run, &[]);
-            assert_eq!(found == "holds", holds, "{commits}: {found}");
+            assert_eq!(found == "holds", holds, "{query:?}, {commits}: {found}");
         }
     }
 }

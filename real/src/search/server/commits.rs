@@ -67,6 +67,8 @@ pub(crate) struct CommitLog {
     extent: Option<usize>,
     /// The connections whose transactions may write.
     writers: BTreeSet<usize>,
+    /// For each table of a SQLite file, the process of each commit that has changed it.
+    file_writers: BTreeMap<Arc<str>, Vec<usize>>,
     /// Whether the log is incomplete, because a statement continued in further requests that are
     /// not recorded, such as `COPY` data or fetches from a portal.
     pub(crate) is_partial: bool,
@@ -96,16 +98,24 @@ fn has_conflict(result: &BatchResult) -> bool {
 }
 
 impl CommitLog {
-    /// Returns who has committed each write so far, apart from those of `process`. A writer is identified
-    /// by its group and by the position of its first commit, so that identical processes are interchangeable.
-    fn commits_of_rivals(&self, run: &Execution<'_>, process: usize) -> Vec<(Arc<str>, usize)> {
-        let writes = self.committed.iter().filter(|t| t.has_written);
-        let writers = Vec::from_iter(writes.map(|t| t.process).filter(|p| *p != process));
-        let identify = |writer: &usize| {
-            let first = writers.iter().take_while(|other| *other != writer).count();
-            (Arc::clone(&run.members[*writer].group), first)
-        };
-        writers.iter().map(identify).collect()
+    /// Returns who has committed each change to each table of a SQLite file, apart from the changes of `process`.
+    /// A writer is identified by its group and by the position of its first commit to that table, so that
+    /// identical processes are interchangeable.
+    fn commits_of_rivals(
+        &self,
+        run: &Execution<'_>,
+        process: usize,
+    ) -> BTreeMap<Arc<str>, Vec<(Arc<str>, usize)>> {
+        let mut commits = BTreeMap::new();
+        for (table, writers) in &self.file_writers {
+            let rivals = writers.iter().filter(|writer| **writer != process);
+            for rival in rivals.clone() {
+                let first = rivals.clone().take_while(|other| *other != rival).count();
+                let own: &mut Vec<_> = commits.entry(Arc::clone(table)).or_default();
+                own.push((Arc::clone(&run.members[*rival].group), first));
+            }
+        }
+        commits
     }
 
     fn commit(&mut self, process: usize, connection: usize) {
@@ -290,7 +300,7 @@ impl Listener for CommitLog {
         if step.accesses.has_begun {
             let snapshot = self.commits_of_rivals(run, process);
             let summary = self.summaries.entry(process).or_default();
-            summary.record_snapshot(snapshot, !step.statements.is_empty());
+            summary.record_snapshot(&snapshot, !step.statements.is_empty());
         }
         let open = self.open.entry(process).or_default();
         summarize_file_step(
@@ -298,6 +308,10 @@ impl Listener for CommitLog {
             step,
             &mut open.has_written,
         );
+        for change in &step.changes {
+            let writers = self.file_writers.entry(Arc::clone(&change.table.name));
+            writers.or_default().push(process);
+        }
         if !step.changes.is_empty() {
             self.summaries.entry(process).or_default().record_commit();
             self.committed.push(Transaction {
