@@ -2,11 +2,11 @@
 
 use crate::programs::{assert_reports, directory, run, shell_command};
 
-/// Checks that a program which runs `writes` after a query never reports `forbidden`.
+/// Checks a program that runs `writes` after a query, with the options that state its `properties`.
 #[track_caller]
-fn assert_check(writes: &str, forbidden: &str, code: i32, expected: &str) {
+fn assert_check(writes: &str, properties: &[&str], code: i32, expected: &str) {
     let command = format!("({}) && {writes}", shell_command("SELECT 1"));
-    let options = ["--count=1", "--never-reports", forbidden];
+    let options = [&["--count=1"], properties].concat();
     assert_reports(
         &run(directory().path(), &options, &command),
         code,
@@ -19,13 +19,25 @@ fn a_forbidden_event_that_is_joined_to_another_does_not_pass() {
     for writes in [
         "printf started >$ROWLOCK_EVENT_FILE && echo job 3 lost >$ROWLOCK_EVENT_FILE",
         "echo 'job 3 lostdone' | tr -d '\\n' >&3",
+        "echo job a startedjob a lost >&3",
+        "echo startedjob 3 lost >&3",
     ] {
-        assert_check(writes, "job * lost", 3, "end each event with a line break");
+        assert_check(
+            writes,
+            &["--never-reports=job * lost"],
+            3,
+            "end each event with a line break",
+        );
     }
 }
 
 #[test]
-fn a_line_of_one_write_is_one_event() {
-    assert_check("echo took 12ms in all >&3", "took *", 0, "  holds");
-    assert_check("echo worker 1 nacked 2 >&3", "acked *", 0, "  holds");
+fn a_line_of_one_write_is_doubted_only_if_the_result_depends_on_it() {
+    let both = "echo took 1 >&3 && echo took 12ms in all >&3";
+    assert_check(both, &["--at-least-once=took *"], 0, "  holds");
+    assert_check(both, &["--at-most-once=took *"], 3, "reword it");
+    let joined = "echo startedjob 3 done >&3";
+    assert_check(joined, &["--at-least-once=job * done"], 3, "reword it");
+    let described = ["--never-reports=acked *", "--at-most-once=nacked *"];
+    assert_check("echo nacked 2 >&3", &described, 0, "  holds");
 }

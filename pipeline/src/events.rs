@@ -97,21 +97,28 @@ pub(crate) fn reject_misread_lines(case: &Case, attempt: &mut Attempt) -> bool {
     let patterns = Vec::from_iter(patterns(case).map(|(_, pattern)| pattern));
     let records = case.processes.iter().filter_map(|it| it.unclear_lines());
     let unclear = BTreeSet::from_iter(records.flat_map(UnclearLines::to_set));
-    let Some(leftover) = misread_line(&patterns, &matches.other_lines, &unclear) else {
+    let violation = found.verdict.violation();
+    let lacks_event = violation.is_some_and(|it| needs_absence(case, &it.property));
+    let misread = misread_line(&patterns, &matches.other_lines, &unclear);
+    let Some(leftover) =
+        misread.or_else(|| ambiguous_line(case, &found.counts.reported, lacks_event))
+    else {
         return false;
     };
     withdraw(case, attempt, leftover);
     true
 }
 
+/// Returns whether a missed event can explain a violation of `property`.
+fn needs_absence(case: &Case, property: &Property) -> bool {
+    *property == Property::Stalled
+        || test_of(case, property).is_some_and(|test| test.at_least > Some(0))
+}
+
 /// Replaces the result by the verdict of `leftover`, unless it has a violation that no missed event can explain.
 fn withdraw(case: &Case, attempt: &mut Attempt, leftover: Leftover) {
     let CaseOutcome::Done(found, notes) = &mut attempt.outcome else {
         return;
-    };
-    let needs_absence = |property: &Property| {
-        *property == Property::Stalled
-            || test_of(case, property).is_some_and(|test| test.at_least > Some(0))
     };
     let mut violations = found.take_violations();
     // The reason may quote a value of these runs.
@@ -120,7 +127,7 @@ fn withdraw(case: &Case, attempt: &mut Attempt, leftover: Leftover) {
             secrets.add_violation(violation, case.database);
         }
     });
-    violations.retain(|violation| !needs_absence(&violation.property));
+    violations.retain(|violation| !needs_absence(case, &violation.property));
     found.faults = FaultTable::default();
     let earlier_notes = std::mem::take(&mut found.notes);
     found.verdict = Verdict::Holds;
@@ -251,10 +258,8 @@ fn misread_line(
     lines: &[&str],
     unclear: &BTreeSet<UnclearLine>,
 ) -> Option<Leftover> {
-    // A pattern of wildcards alone would fit the parts of any line.
-    let is_wildcard = |word: &str| word == "*" || word == JOB_PLACEHOLDER;
     let mut patterns = patterns.to_vec();
-    patterns.retain(|pattern| !pattern.split_whitespace().all(is_wildcard));
+    patterns.retain(|pattern| has_literal(pattern));
     if patterns.is_empty() || (lines.is_empty() && unclear.is_empty()) {
         return None;
     }
@@ -289,6 +294,62 @@ fn misread_line(
     })
 }
 
+/// Returns a leftover for the first line that may contain an event on whose absence the result depends. A pass
+/// depends on that if the property limits its events, and so does a violation that `lacks_event`.
+///
+/// The writes cannot settle this, because a program's buffer can join two events in one write.
+fn ambiguous_line(
+    case: &Case,
+    reported: &BTreeSet<Reported>,
+    lacks_event: bool,
+) -> Option<Leftover> {
+    let all = Vec::from_iter(patterns(case).map(|(_, pattern)| pattern));
+    patterns(case).find_map(|(at, pattern)| {
+        let is_limited =
+            matches!(&case.properties[at].test, Test::Event(test) if test.at_most.is_some());
+        if !is_limited && !lacks_event {
+            return None;
+        }
+        let may_hide = hiding_test(pattern, &all)?;
+        // The property can know the line as the event that ends its critical section.
+        let is_seen = |report| properties_of(case, &report).iter().any(|(it, _)| *it == at);
+        let line = reported.iter().find_map(|event| match event {
+            Reported::Line(line) if may_hide(line) && !is_seen(Report::Line(line.clone())) => {
+                Some(shown(line))
+            }
+            _ => None,
+        })?;
+        let reason = format!(
+            "the line `{line}` may consist of several events, one of which matches `{pattern}`"
+        );
+        let advice = "end each event with a line break; if that line is one event, reword it so \
+                      that no part of it matches the pattern";
+        Some(Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(advice))
+    })
+}
+
+/// Returns a test of whether `pattern` matches only a part of a line, which no space separates from the rest. A line
+/// is one event if another of the `patterns` describes it with that part, as `unlocked *` does for `locked *`.
+fn hiding_test(pattern: &str, patterns: &[&str]) -> Option<impl Fn(&str) -> bool> {
+    if !has_literal(pattern) {
+        return None;
+    }
+    let part = Regex::new(&format!(r"(?:^|\S){}(?:\S|$)", expression_of(pattern))).ok()?;
+    let example = |pattern: &str| pattern.replace(JOB_PLACEHOLDER, "00").replace('*', "**");
+    let described = patterns.iter().filter(|it| part.is_match(&example(it)));
+    let whole = described
+        .chain([&pattern])
+        .map(|it| format!("^{}$", expression_of(it)));
+    let whole = RegexSet::new(whole).ok()?;
+    Some(move |line: &str| part.is_match(line) && !whole.is_match(line))
+}
+
+/// Returns whether a pattern has more than wildcards, which would fit the parts of any line.
+fn has_literal(pattern: &str) -> bool {
+    let mut words = pattern.split_whitespace();
+    words.any(|word| word != "*" && word != JOB_PLACEHOLDER)
+}
+
 /// Returns the regular expression for one event that matches `pattern`.
 fn expression_of(pattern: &str) -> String {
     let words = pattern.split_whitespace().map(|word| match word {
@@ -299,8 +360,8 @@ fn expression_of(pattern: &str) -> String {
 }
 
 /// Returns the text of the first of `lines` in which an event that matches one of the `patterns` may be joined to
-/// another. The match must be what some writes have written, unless the line lacks its line break: a program can also
-/// join its events in a buffer.
+/// another, according to the way in which it was written. Either some of its writes match together, or the line
+/// lacks its line break.
 fn joined_line(patterns: &[&str], lines: &BTreeSet<UnclearLine>) -> Option<String> {
     if lines.is_empty() {
         return None;
@@ -380,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_of_its_own_is_no_mistake() {
+    fn an_event_of_its_own_shows_no_mistake() {
         for (pattern, line) in [
             ("job {n} handled", "job 3 started"),
             ("job {n} handled", "subjob 3 handled"),
@@ -397,6 +458,29 @@ mod tests {
             ("job * lost", "sub|job 3 found"),
         ] {
             assert_eq!(reason(pattern, line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_match_that_touches_the_rest_of_its_line_may_be_an_event() {
+        let others = ["started *", "unlocked *", "sent {n} twice"];
+        for (pattern, line, expected) in [
+            ("job * lost", "job a startedjob a lost", true),
+            ("job * lost", "started.job 3 lost", true),
+            ("job * lost", "job 3 lostdone", true),
+            ("job * lost", "startedjob 3 lostall is done", true),
+            ("lost *", "lost 3job 4 started", true),
+            ("* lost", "job 3 started4 lost", true),
+            ("oversold", "started 3oversold", true),
+            ("job * lost", "job 3 lost", false),
+            ("job * lost", "job 3 started", false),
+            ("job {n} handled", "job 3 handled by worker 2", false),
+            ("error", "there is no error", false),
+            ("locked *", "unlocked 3", false),
+            ("sent {n}", "sent 12 twice", false),
+        ] {
+            let may_hide = hiding_test(pattern, &others).unwrap();
+            assert_eq!(may_hide(line), expected, "{line}");
         }
     }
 
