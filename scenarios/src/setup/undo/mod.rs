@@ -5,7 +5,8 @@
 //! may do that with a temporary helper or setting too, but it then uses the change in between.
 //!
 //! Some effects are as common in a migration as in an undo script, such as creating an object that was dropped.
-//! They count only after a heading such as `-- Down`, and a heading counts only with such an effect.
+//! They count only after a heading such as `-- Down`. Not every way to revert a change of the schema can be
+//! recognized, so after a heading it suffices that a statement may do so.
 //!
 //! The module `reader` finds the [changes](change) of a statement, and `version` compares them with earlier ones.
 
@@ -82,7 +83,7 @@ fn check_file(version: &mut Version, file: &Source, dialect: Dialect) -> Result<
 }
 
 /// Finds a heading such as `-- Down` or `-- UNDO script` in the comments before a statement. A heading does not
-/// count if its section is within the comments, as SQL that is commented out or as the text after a colon.
+/// count if its section is SQL that is commented out.
 fn undo_heading(comments: &str) -> Option<Heading> {
     let is_undo = |word: &String| UNDO_WORDS.contains(&word.trim_end_matches('s'));
     let is_filler =
@@ -92,11 +93,11 @@ fn undo_heading(comments: &str) -> Option<Heading> {
         let words = name_words(line);
         let line = line.trim_end_matches([' ', '\t', '*', '/']);
         if words.iter().any(is_undo) && words.iter().all(|it| is_undo(it) || is_filler(it)) {
-            return match (has_text, line.ends_with(':')) {
-                (false, _) => Some(Heading::Bare),
-                (true, false) => Some(Heading::Annotated),
-                (true, true) => None,
-            };
+            return Some(if has_text {
+                Heading::Annotated
+            } else {
+                Heading::Bare
+            });
         }
         if line.ends_with(';') {
             return None;

@@ -216,16 +216,69 @@ fn a_heading_counts_only_with_an_effect() {
         Dialect::Postgres,
         "DROP INDEX i;<br>-- Down<br>CREATE INDEX i ON t (a) => i
         DROP TRIGGER g ON t;<br>-- !Downs<br>-- Bring it back.<br>CREATE TRIGGER g AFTER UPDATE ON t EXECUTE FUNCTION f() => g
-        ALTER TYPE e ADD VALUE 'b';<br>-- Down<br>-- Replace the type.<br>CREATE TYPE old AS ENUM ('a'); DROP TYPE e => e
+        ALTER TYPE e ADD VALUE 'b';<br>-- Down<br>-- Replace the type.<br>DROP TYPE e; CREATE TYPE e AS ENUM ('a') => e
         ALTER TABLE t DROP CONSTRAINT t_check, ADD CHECK ((a > b));<br>-- Down<br>-- The old rule.<br>ALTER TABLE t DROP CONSTRAINT t_check => t_check
         UPDATE t SET a = a * 2;<br>-- Undo<br>BEGIN; UPDATE t SET a = a / 2 => -- Down
         SELECT install();<br>-- Undo:<br>SELECT uninstall() => -- Down
         CREATE TABLE t (a int);<br>-- Rollback:<br>-- none needed<br>UPDATE t SET a = 1 =>
-        DROP INDEX i;<br>-- Rollback:<br>-- none needed<br>CREATE INDEX i ON t (a) =>
+        CREATE TABLE t (a int);<br>-- Rollback:<br>-- none needed<br>CREATE INDEX i ON t (a) =>
         ALTER TABLE t ADD c int;<br>-- Rollback<br>-- Drop the column.<br>UPDATE t SET c = 1 =>
-        CREATE TABLE t (a int);<br>-- Down<br>CREATE INDEX ON t (a); UPDATE u SET a = 1; SELECT 1 =>
+        CREATE TABLE t (a int);<br>-- Down<br>UPDATE u SET a = 1; SELECT 1 =>
         -- Rollback<br>DROP INDEX i; CREATE INDEX i ON t (a) =>",
     );
+}
+
+#[test]
+fn a_section_after_a_heading_does_not_change_the_schema() {
+    assert_cases(
+        Dialect::Postgres,
+        "DROP INDEX i;<br>-- Down:<br>-- Bring it back.<br>CREATE INDEX i ON t (a) => i
+        CREATE UNIQUE INDEX i ON t (a); UPDATE t SET b = a;<br>-- Down:<br>-- Allow duplicates.<br>DROP INDEX i => i
+        ALTER TABLE t DROP CONSTRAINT k;<br>-- Down<br>ALTER TABLE t ADD UNIQUE (a) => -- Down
+        DROP INDEX i;<br>-- Undo<br>-- Bring it back.<br>CREATE UNIQUE INDEX ON t (a) => -- Down
+        ALTER TABLE t ADD c int UNIQUE;<br>-- Down<br>-- Keep the data.<br>ALTER TABLE t DROP CONSTRAINT t_c_key => -- Down
+        CREATE TABLE s.t (a int);<br>-- Down<br>DROP SCHEMA s CASCADE => -- Down
+        REVOKE ALL ON t FROM web;<br>-- Down<br>-- As before.<br>GRANT SELECT ON t TO web => -- Down
+        SELECT install();<br>-- Undo:<br>-- Remove it.<br>SELECT uninstall() => -- Down
+        SELECT 1;<br>-- Down<br>DROP TRIGGER g ON t => -- Down",
+    );
+}
+
+#[test]
+fn a_statement_that_needs_no_helper_does_not_use_one() {
+    assert_cases(
+        Dialect::Postgres,
+        "CREATE UNIQUE INDEX i ON t (a); ALTER TABLE t ALTER b DROP NOT NULL; DROP INDEX i => i
+        ALTER TABLE t ADD c tsrange; ALTER TABLE t ADD EXCLUDE USING gist (c WITH &&); ALTER TABLE t DROP c => c
+        -- PostgreSQL database dump<br>CREATE TABLE public.t (a int); DROP TABLE public.t => t",
+    );
+    assert_cases(
+        Dialect::MySql,
+        "ALTER TABLE t ADD c int; ALTER TABLE t ADD INDEX i (c) USING BTREE; ALTER TABLE t DROP c => c",
+    );
+}
+
+#[test]
+fn the_migrations_that_tools_write_are_no_undo_scripts() {
+    assert_cases(
+        Dialect::Postgres,
+        "CREATE TEMP TABLE h (a int); INSERT INTO h SELECT a FROM t; DROP TABLE h =>
+        CREATE TABLE h (a int, b int); INSERT INTO h SELECT a, min(b) FROM t GROUP BY a; UPDATE t SET b = h.b FROM h WHERE h.a = t.a; DROP TABLE h =>
+        ALTER TABLE t ADD n bigint; UPDATE t SET n = a; ALTER TABLE t ALTER n SET NOT NULL; ALTER TABLE t DROP a; ALTER TABLE t RENAME n TO a =>
+        ALTER TABLE t ALTER c SET DEFAULT 0; UPDATE t SET c = 0 WHERE c IS NULL; SET CONSTRAINTS ALL IMMEDIATE; ALTER TABLE t ALTER c SET NOT NULL; ALTER TABLE t ALTER c DROP DEFAULT =>
+        SET CONSTRAINTS f IMMEDIATE; ALTER TABLE t DROP CONSTRAINT f; ALTER TABLE t ALTER u DROP NOT NULL; ALTER TABLE t ADD CONSTRAINT f FOREIGN KEY (u) REFERENCES u (id) =>
+        CREATE TABLE t (s e DEFAULT 'a') <next> CREATE TYPE e_new AS ENUM ('a'); ALTER TABLE t ALTER s DROP DEFAULT; ALTER TABLE t ALTER s TYPE e_new USING (s::text::e_new); ALTER TYPE e RENAME TO e_old; ALTER TYPE e_new RENAME TO e; DROP TYPE e_old; ALTER TABLE t ALTER s SET DEFAULT 'a' =>",
+    );
+    let rails = "CREATE TEMPORARY TABLE at (a int); CREATE INDEX ti ON at (a); INSERT INTO at SELECT a FROM t; DROP TABLE t; \
+        CREATE TABLE t (a int); CREATE INDEX i ON t (a); INSERT INTO t SELECT a FROM at; DROP TABLE at;";
+    let prisma = "PRAGMA foreign_keys=OFF; CREATE TABLE new_t (a int); INSERT INTO new_t (a) SELECT a FROM t; DROP TABLE t; \
+        ALTER TABLE new_t RENAME TO t; CREATE UNIQUE INDEX i ON t (a); PRAGMA foreign_keys=ON;";
+    for rebuild in [rails, prisma] {
+        assert_cases(
+            Dialect::Sqlite,
+            &format!("CREATE TABLE t (a int); {rebuild} {rebuild} =>"),
+        );
+    }
 }
 
 #[test]

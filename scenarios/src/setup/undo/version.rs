@@ -28,12 +28,18 @@ const NEUTRAL_COMMANDS: [&str; 14] = [
     "vacuum",
 ];
 
+/// The reason for refusing a statement that is not known to reverse a particular change.
+const FOLLOWS_HEADING: &str =
+    "follows a comment that reads like the heading `-- Down`, and can revert a change before it";
+
 /// A comment such as `-- Down`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Heading {
-    /// SQL follows it directly. The rest of the file must then leave alone what the version has changed.
+    /// SQL follows it directly. The rest of the file must then change neither the schema nor the rows of a table that
+    /// the version has changed.
     Bare,
-    /// Other comments follow it, which may be all of its section. The rest of the file must then reverse no change.
+    /// Other comments follow it, which may be all of its section. The rest of the file must then reverse no change,
+    /// and may only add to a schema to which the version has only added.
     Annotated,
 }
 
@@ -56,6 +62,8 @@ pub(super) struct Version {
     bodies: BTreeMap<String, BTreeSet<String>>,
     /// The first statement that has changed each table or other object. The key is `None` for an unknown object.
     first_changes: BTreeMap<Option<String>, usize>,
+    /// Whether a statement may have removed or altered a part of the schema.
+    has_altered_schema: bool,
     /// The heading that applies to the current statement, and the number of the first statement after it.
     heading: Option<(Heading, usize)>,
     /// Whether the current file is a dump, which has placeholders for views, and turns settings off and on again.
@@ -78,6 +86,7 @@ impl Version {
             made: Vec::new(),
             bodies: BTreeMap::new(),
             first_changes: BTreeMap::new(),
+            has_altered_schema: false,
             heading: None,
             is_dump: false,
         }
@@ -97,6 +106,8 @@ impl Version {
         statement: &Statement<'_>,
         heading: Option<Heading>,
     ) -> Result<(), String> {
+        // Nothing precedes a comment at the top, so that is no heading of an undo section.
+        let heading = heading.filter(|_| self.step > 0);
         self.heading = heading.map(|it| (it, self.step + 1)).or(self.heading);
         if !statement.is(0, &["do"]) {
             return self.apply(statement, false);
@@ -115,7 +126,7 @@ impl Version {
                 }
             }
         }
-        self.note_subject(None, true)
+        self.note_unknown_change()
     }
 
     /// Records a command. It `is_conditional` within a block, whose branches may set an attribute in different ways.
@@ -138,6 +149,11 @@ impl Version {
             let is_reversal = self.check_reversal(change, is_excused)?;
             let adds = matches!(change.action, Action::Create(_) | Action::Insert(_));
             self.note_subject(subject_of(change), !adds)?;
+            if statement.changes_schema() || matches!(change.object.kind, Kind::Implicit(_)) {
+                self.note_schema_change(
+                    matches!(&change.action, Action::Create(new) if !new.replaces),
+                )?;
+            }
             if !is_reversal && statement.changes_schema() {
                 self.note_prerequisites(change);
             }
@@ -145,9 +161,25 @@ impl Version {
         }
         self.note_uses(statement, &changes);
         if changes.is_empty() && may_change(statement) {
-            self.note_subject(None, true)?;
+            self.note_unknown_change()?;
         }
         Ok(())
+    }
+
+    /// Records that the current statement may change anything. Fails after a heading.
+    fn note_unknown_change(&mut self) -> Result<(), String> {
+        self.note_subject(None, true)?;
+        self.note_schema_change(false)
+    }
+
+    /// Records that the current statement changes the schema. Fails if the heading before it does not allow that.
+    fn note_schema_change(&mut self, only_adds: bool) -> Result<(), String> {
+        self.has_altered_schema |= !only_adds;
+        match self.heading {
+            None => Ok(()),
+            Some((Heading::Annotated, _)) if !self.has_altered_schema => Ok(()),
+            Some(_) => Err(FOLLOWS_HEADING.to_owned()),
+        }
     }
 
     /// Returns whether a change reverses an earlier one. Fails if that shows an undo script, for which a change that
@@ -194,10 +226,7 @@ impl Version {
                 .iter()
                 .filter(|(_, step)| **step < heading);
             if earlier.any(|(other, _)| other.as_ref().zip(subject).is_none_or(|(a, b)| a == b)) {
-                return Err(
-                    "follows a heading such as `-- Down`, and can revert a change before it"
-                        .to_owned(),
-                );
+                return Err(FOLLOWS_HEADING.to_owned());
             }
         }
         self.first_changes
@@ -240,8 +269,10 @@ impl Version {
             Action::Rename { renamed, .. } => change.object = renamed.clone(),
             _ => {}
         }
-        let is_lasting =
-            matches!(action, Action::Create(_)) && !matches!(object.kind, Kind::Table | Kind::View);
+        // Only the dumps of MySQL have tables as placeholders.
+        let may_be_placeholder = object.kind == Kind::View
+            || (object.kind == Kind::Table && self.reader.dialect != Dialect::Postgres);
+        let is_lasting = matches!(action, Action::Create(_)) && !may_be_placeholder;
         self.made.push(Made {
             change,
             step: self.step,
@@ -280,9 +311,13 @@ impl Version {
                 (
                     Action::Create(_),
                     Action::Set {
-                        attribute: "null", ..
+                        attribute: "null",
+                        value,
+                        ..
                     },
-                ) if earlier.kind == Kind::Key => is_on_table,
+                ) if earlier.kind == Kind::Key => {
+                    is_on_table && value.as_deref() != Some("drop not null")
+                }
                 (Action::Create(index), Action::Drop) if index.may_stand_in => {
                     is_on_table && object.kind == Kind::Key
                 }
@@ -314,7 +349,17 @@ impl Version {
             return self.note_query(statement, changes);
         }
         let names = self.names(statement);
-        let converts = statement.is(0, &["alter"]) && has(&["using"]);
+        let converts = changes.iter().any(|it| {
+            matches!(
+                it.action,
+                Action::Set {
+                    attribute: "type",
+                    converts: true,
+                    ..
+                }
+            )
+        });
+        let adopts_index = statement.has_phrase(&["using", "index"]);
         self.use_where(|Change { object, action }| {
             let is_subject = || changes.iter().any(|it| it.object.may_equal(object));
             names.contains(&object.name)
@@ -323,7 +368,8 @@ impl Version {
                     (Action::Create(_), Kind::View | Kind::Routine | Kind::Named(_)) => {
                         !is_subject()
                     }
-                    (Action::Create(_), Kind::Column | Kind::Key) => converts,
+                    (Action::Create(_), Kind::Column) => converts,
+                    (Action::Create(_), Kind::Key) => adopts_index,
                     _ => false,
                 }
         });

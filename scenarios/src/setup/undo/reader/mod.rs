@@ -77,6 +77,7 @@ pub(super) struct Reader {
     /// The search path, or on MySQL the current database.
     search_path: Vec<String>,
     default_schema: &'static str,
+    pub(super) dialect: Dialect,
     pub(super) columns: Columns,
 }
 
@@ -90,6 +91,7 @@ impl Reader {
         Reader {
             search_path: vec![default_schema.to_owned()],
             default_schema,
+            dialect,
             columns: Columns::default(),
         }
     }
