@@ -239,6 +239,20 @@ fn assert_keeps_places(crash: &'static [&'static str], race: &'static [&'static 
 
 #[test]
 #[ignore = "long"]
+fn a_crash_is_found_behind_many_added_statements() {
+    let options = &[
+        "--count=1",
+        "--faults=crash",
+        "--at-end=SELECT n FROM counter WHERE n = 1",
+    ];
+    let writes = "UPDATE counter SET n = 1; UPDATE counter SET n = 2";
+    let added = "BEGIN; UPDATE counter SET due = NULL; COMMIT; ".repeat(6);
+    let replayed = Failed::check(options, writes).replay(&[], &format!("{added}{writes}"));
+    assert_reports(&replayed, 1, &["violated"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_statement_with_the_same_command_does_not_shift_the_saved_steps() {
     assert_keeps_places(
         &[

@@ -40,25 +40,6 @@ pub(super) fn are_same_processes(then: &str, now: &str) -> bool {
         })
 }
 
-/// Returns the processes that could have taken their next step before an advance of the clock that these events follow.
-fn paused_processes(later: &[Event]) -> Vec<ProcessId> {
-    let mut seen = Vec::new();
-    let paused = later.iter().filter_map(|event| {
-        let process = likeness::process_in(event.choice).filter(|it| !seen.contains(it))?;
-        seen.push(process);
-        likeness::is_ready_step(event).then_some(process)
-    });
-    paused.collect()
-}
-
-/// Returns the processes that the fault at this index of the `events` strikes.
-fn victims(events: &[Event], at: usize) -> Vec<ProcessId> {
-    if matches!(events[at].choice, Choice::Advance(_)) {
-        return paused_processes(&events[at..]);
-    }
-    Vec::from_iter(likeness::process_at(events, at))
-}
-
 /// Returns whether `process` has come as far in the `actual` events as in the `saved` ones. It must have repeated
 /// its saved steps, and may have taken further ones before the last of them.
 fn has_come_as_far(process: ProcessId, saved: &[Event], actual: &[Event]) -> bool {
@@ -144,7 +125,7 @@ impl SavedOrder {
                 Choice::Crash(_) => FaultKind::Crash,
                 Choice::LoseConnection(..) => FaultKind::Drop,
                 Choice::Kill(_) => FaultKind::Kill,
-                Choice::Advance(_) if may_pause && !paused_processes(&events[at..]).is_empty() => {
+                Choice::Advance(_) if may_pause && !likeness::victims(events, at).is_empty() => {
                     FaultKind::Delay
                 }
                 _ => return None,
@@ -165,7 +146,7 @@ impl SavedOrder {
                 let is_in_place = |process| has_come_as_far(process, &saved[..*at], &events[..now]);
                 let is_loss = matches!(fault.choice, Choice::LoseConnection(..));
                 (is_loss && !likeness::are_alike(fault, event))
-                    || !victims(saved, *at).into_iter().all(is_in_place)
+                    || !likeness::victims(saved, *at).into_iter().all(is_in_place)
             })
         })?;
         Some(kind)

@@ -252,3 +252,51 @@ fn the_crash_of_an_episode_is_not_shifted_by_a_statement_with_the_same_command()
         .replay(check(added))
         .assert_says("violated: no job is lost");
 }
+
+#[test]
+fn the_crash_of_an_episode_is_tried_at_each_statement_with_its_digest() {
+    // The job is lost if its worker crashes in the state 1.
+    let check = |steps| {
+        queue(Code {
+            find: "SELECT id FROM job, tally WHERE last <> 1 ORDER BY id LIMIT 1",
+            steps,
+            ..DELETES_FIRST
+        })
+    };
+    const STATES: [&str; 6] = [
+        "UPDATE tally SET last = 5 WHERE $1 > 0",
+        "UPDATE tally SET last = 4 WHERE $1 > 0",
+        "UPDATE tally SET last = 3 WHERE $1 > 0",
+        "UPDATE tally SET last = 1 WHERE $1 > 0",
+        "WITH done AS (DELETE FROM job WHERE id = $1 RETURNING id) UPDATE tally SET last = 0 FROM done",
+        HANDLE,
+    ];
+    let order = Order::of(check(&STATES[3..]).sweep(FaultKind::Crash), "episodes");
+    order.replay(check(&STATES)).assert_says("violated: ");
+}
+
+#[test]
+fn an_episode_that_has_lost_a_statement_is_not_taken_for_fixed() {
+    let code = |steps| Code { steps, ..RACES };
+    let racing = &[
+        "INSERT INTO sent VALUES ($1)",
+        "UPDATE job SET is_taken = true WHERE id = $1",
+        HANDLE,
+    ];
+    let order = Order::of(queue(code(racing)).first_series(), "episodes");
+    let shorter = &[
+        "UPDATE job SET is_taken = true WHERE id = $1 AND NOT is_taken",
+        HANDLE,
+    ];
+    order
+        .replay(queue(code(shorter)))
+        .assert_inconclusive("not every way to adapt the order was tried");
+    let fixed = &[
+        "INSERT INTO sent VALUES ($1)",
+        "UPDATE job SET is_taken = true WHERE id = $1 AND NOT is_taken",
+        HANDLE,
+    ];
+    order
+        .replay(queue(code(fixed)))
+        .assert_inconclusive("has found no violation");
+}

@@ -153,6 +153,27 @@ fn periodic_writes(visits: &[Visit]) -> BTreeMap<Place, usize> {
     BTreeMap::from_iter(waits.into_iter().map(|(place, waits)| (place, waits.len())))
 }
 
+/// Returns for each place in `entries` the number of different statements that it may stand for, such as those that differ
+/// only in their values. This is the greatest number of visits by one worker. If the visits keep recurring after waits,
+/// they come from a loop, and only those between two waits count.
+pub(crate) fn statements_per_place(entries: &[Entry]) -> BTreeMap<Place, usize> {
+    let mut all = BTreeMap::<_, BTreeMap<usize, usize>>::new();
+    for visit in visits(entries).0 {
+        let rounds = all.entry((visit.place, visit.worker)).or_default();
+        *rounds.entry(visit.waits).or_default() += 1;
+    }
+    let mut counts = BTreeMap::new();
+    for ((place, _), rounds) in all {
+        // A handler may write several states of its job with one statement, and wait after each.
+        let is_loop = rounds.len() >= if place.is_work() { 8 } else { 3 };
+        let visits = rounds.into_values();
+        let count = visits.reduce(|a, b| if is_loop { a.max(b) } else { a + b });
+        let most = counts.entry(place).or_default();
+        *most = count.unwrap_or(0).max(*most);
+    }
+    counts
+}
+
 /// Returns the visits after the arrival of the first job in `entries`, and the position of the one that reports
 /// that job as handled.
 fn visits(entries: &[Entry]) -> (Vec<Visit>, Option<usize>) {

@@ -7,14 +7,15 @@
 //!
 //! * A process has sent a statement that it does not need in order to repeat its saved steps, so that statement may be
 //!   new. Likewise, a saved step that it has not repeated may be gone.
-//! * A fault hides the later statements of its victim. It is therefore also tried after the next statements with the
-//!   same command, and after the preceding ones.
+//! * A fault hides the later statements of its victim. Unless it has followed the very statement that it has followed in
+//!   the saved order, it is therefore also tried after each later statement of its victim, and after the earlier ones.
 //!
 //! A statement whose text and arguments are in the saved order is neither new nor gone. Each run is judged like any
-//! other, so a wrong guess only costs time.
+//! other, so a wrong guess only costs time. If some alignments remain untried, the replay is inconclusive.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::ControlFlow;
+use std::mem::{Discriminant, discriminant};
+use std::ops::{ControlFlow, Range};
 
 use rowlock_model::Dialect;
 use rowlock_model::schedule::{Choice, Event, ProcessId, Statement, StatementKind};
@@ -23,10 +24,7 @@ use rowlock_model::sql_text::{self, Verb};
 use super::likeness;
 
 /// The greatest number of further runs. A replay that needs more is inconclusive.
-const RUNS_MAX: usize = 24;
-
-/// The greatest number of statements with its command by which a fault is postponed.
-const POSTPONEMENT_MAX: usize = 4;
+const RUNS_MAX: usize = 48;
 
 /// The reason why a replay is inconclusive if it has not made all the runs that might repeat the violation.
 pub const UNTRIED: &str = "not every way to adapt the order was tried";
@@ -55,6 +53,12 @@ impl Site {
             shape,
         })
     }
+
+    /// Returns the number of `steps` that have the shape of this site.
+    fn occurrences_in(&self, steps: &[Step<'_>]) -> usize {
+        let sites = steps.iter().flat_map(|step| &step.site);
+        sites.filter(|site| site.shape == self.shape).count()
+    }
 }
 
 /// An event of a process, unless it is incidental.
@@ -64,6 +68,8 @@ struct Step<'a> {
     event: &'a Event,
     /// The site of its SQL, if it sends any.
     site: Option<Site>,
+    /// The number of earlier statements of its process that have the same shape.
+    occurrence: usize,
 }
 
 impl Step<'_> {
@@ -90,38 +96,48 @@ fn steps_of(events: &[Event], process: ProcessId) -> Vec<Step<'_>> {
             let previous = steps.last().and_then(|step| step.site.as_ref());
             let statement = event.statement.as_ref();
             let site = statement.and_then(|statement| Site::after(previous, statement));
-            steps.push(Step { at, event, site });
+            let occurrence = site.as_ref().map_or(0, |it| it.occurrences_in(&steps));
+            steps.push(Step {
+                at,
+                event,
+                site,
+                occurrence,
+            });
         }
     }
     steps
 }
 
-/// Returns the last queries or writes of `steps` up to the event `end` that have the same command, in their order.
-fn last_alike<'a, 'b>(steps: &'a [Step<'b>], end: usize) -> Vec<&'a Step<'b>> {
-    let earlier = steps.iter().rev();
-    let mut earlier = earlier.filter(|step| step.at <= end && step.is_query_or_write());
-    let Some(last) = earlier.next() else {
-        return Vec::new();
-    };
-    let mut alike = Vec::from_iter(earlier.take_while(|step| {
-        likeness::have_same_command(step.event.statement.as_ref(), last.event.statement.as_ref())
-    }));
-    alike.reverse();
-    alike.push(last);
-    alike
+/// Returns the steps that the victim of `fault` has taken up to that fault in these `events`.
+fn steps_before(events: &[Event], fault: Fault) -> Vec<Step<'_>> {
+    steps_of(&events[..=fault.at], fault.victim)
 }
 
-/// Returns the index and the victim of each fault that ends a process or a session.
-fn faults(events: &[Event]) -> Vec<(usize, ProcessId)> {
-    let is_fault = |at: &usize| {
-        let choice = events[*at].choice;
-        matches!(
-            choice,
-            Choice::Crash(_) | Choice::Kill(_) | Choice::LoseConnection(..)
-        )
-    };
-    let faults = (0..events.len()).filter(is_fault);
-    Vec::from_iter(faults.filter_map(|at| Some((at, likeness::process_at(events, at)?))))
+/// A fault that ends a process or a session, or that pauses a process.
+#[derive(Clone, Copy)]
+struct Fault {
+    /// Its index among the events.
+    at: usize,
+    victim: ProcessId,
+    kind: Discriminant<Choice>,
+}
+
+/// Returns the faults in `events`. Advances of the clock between the same two steps of a process are one pause.
+fn faults(events: &[Event]) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    let mut paused = BTreeSet::new();
+    for (at, event) in events.iter().enumerate() {
+        if let Some(process) = likeness::process_in(event.choice) {
+            paused.remove(&process);
+        }
+        let mut victims = likeness::victims(events, at);
+        if matches!(event.choice, Choice::Advance(_)) {
+            victims.retain(|victim| paused.insert(*victim));
+        }
+        let kind = discriminant(&event.choice);
+        faults.extend(victims.into_iter().map(|victim| Fault { at, victim, kind }));
+    }
+    faults
 }
 
 /// One assumption about how the programs have changed. By default, they have neither gained nor lost a statement.
@@ -129,6 +145,9 @@ fn faults(events: &[Event]) -> Vec<(usize, ProcessId)> {
 pub struct Alignment {
     /// The statements that are new. Like an added `SET`, each is sent just before the next saved step of its process.
     gained: BTreeSet<Site>,
+    /// The shape and the [occurrence](Step::occurrence) of each statement that is taken for a new one only this once, so
+    /// that a fault strikes later.
+    passed: BTreeSet<(String, usize)>,
     /// The indexes of the saved events whose statements are gone.
     lost: BTreeSet<usize>,
 }
@@ -151,21 +170,30 @@ impl Alignment {
     fn with(&self, other: &Alignment) -> Alignment {
         Alignment {
             gained: &self.gained | &other.gained,
+            passed: &self.passed | &other.passed,
             lost: &self.lost | &other.lost,
         }
     }
 
+    fn has_gained(&self, site: &Site, occurrence: usize) -> bool {
+        let mut passed = self.passed.iter();
+        self.gained.contains(site) || passed.any(|it| it.0 == site.shape && it.1 == occurrence)
+    }
+
     fn is_new(&self, step: &Step<'_>) -> bool {
-        step.site.iter().any(|site| self.gained.contains(site))
+        let mut site = step.site.iter();
+        site.any(|site| self.has_gained(site, step.occurrence))
     }
 
     /// Returns whether `next` is a new statement, if `process` sends it after the `actual` events.
     pub fn is_gained(&self, actual: &[Event], process: ProcessId, next: &Statement) -> bool {
-        if self.gained.is_empty() {
+        if self.gained.is_empty() && self.passed.is_empty() {
             return false;
         }
-        let previous = steps_of(actual, process).pop().and_then(|step| step.site);
-        Site::after(previous.as_ref(), next).is_some_and(|site| self.gained.contains(&site))
+        let steps = steps_of(actual, process);
+        let previous = steps.last().and_then(|step| step.site.as_ref());
+        Site::after(previous, next)
+            .is_some_and(|it| self.has_gained(&it, it.occurrences_in(&steps)))
     }
 
     /// Returns whether `process` has worked only on new statements in the `actual` events from the index `start`. Without
@@ -220,7 +248,6 @@ impl Alignment {
 
 /// The saved and the actual steps of one process.
 struct Comparison<'a> {
-    process: ProcessId,
     saved: Vec<Step<'a>>,
     actual: Vec<Step<'a>>,
     /// For each saved step, whether each actual one is like it.
@@ -241,7 +268,6 @@ impl<'a> Comparison<'a> {
                 Vec::from_iter(actual.iter().map(is_alike))
             };
             Comparison {
-                process,
                 are_alike: Vec::from_iter(saved.iter().map(row)),
                 saved,
                 actual,
@@ -302,22 +328,14 @@ impl<'a> Comparison<'a> {
 
 /// What a run says about the changes of the programs.
 struct Evidence<'a> {
-    saved: &'a [Event],
-    actual: &'a [Event],
     processes: Vec<Comparison<'a>>,
 }
 
 impl<'a> Evidence<'a> {
     fn new(saved: &'a [Event], actual: &'a [Event]) -> Evidence<'a> {
         Evidence {
-            saved,
-            actual,
             processes: Comparison::all(saved, actual),
         }
-    }
-
-    fn of(&self, process: ProcessId) -> Option<&Comparison<'a>> {
-        self.processes.iter().find(|it| it.process == process)
     }
 
     fn saved_steps(&self) -> impl Iterator<Item = &Step<'a>> {
@@ -338,15 +356,6 @@ impl<'a> Evidence<'a> {
 
     fn may_be_gone(&self, then: &Step<'_>) -> bool {
         then.is_query_or_write() && !self.actual_steps().any(|now| now.is_identical_to(then))
-    }
-
-    /// Returns the statements that may be new among the last ones with the same command before the fault with this number.
-    fn sites_before_fault(&self, number: usize) -> Vec<Site> {
-        let faults = faults(self.actual);
-        let fault = faults.get(number);
-        let steps = fault.and_then(|(at, victim)| Some(last_alike(&self.of(*victim)?.actual, *at)));
-        let sites = steps.into_iter().flatten().flat_map(|step| &step.site);
-        Vec::from_iter(sites.filter(|site| self.may_be_new(site)).cloned())
     }
 
     /// Returns the alignments with one new statement, without which some process still repeats its saved steps.
@@ -379,49 +388,114 @@ impl<'a> Evidence<'a> {
         Vec::from_iter(gone.map(|steps| Alignment::losing(steps.iter().map(|step| step.at))))
     }
 
-    /// Returns the alignments in which a fault strikes before its saved place, because statements with the same
-    /// command are gone. `statements` are the [saved ones](Self::saved_statements).
-    fn earlier_faults(&self, statements: &[Alignment]) -> Vec<Alignment> {
-        let mut all = Vec::new();
-        for (at, victim) in faults(self.saved) {
-            let steps = self.of(victim).map(|it| last_alike(&it.saved, at));
-            let mut steps = steps.unwrap_or_default();
-            steps.pop();
-            let mut loss = Alignment::default();
-            for step in steps.iter().rev().take(POSTPONEMENT_MAX) {
-                if let Some(gone) = statements.iter().find(|it| it.lost.contains(&step.at)) {
-                    loss = loss.with(gone);
-                    all.push(loss.clone());
-                }
-            }
-        }
-        all
-    }
-
-    /// Returns the alignments that the run leaves possible, apart from those that postpone a fault.
+    /// Returns the alignments that the run leaves possible, apart from those that only [move a fault](Placement).
     fn alignments(&self) -> Vec<Alignment> {
-        let statements = self.saved_statements();
         let mut single = self.gains();
-        let is_possible = |loss: &&Alignment| self.processes.iter().any(|it| it.suggests(loss));
-        single.extend(statements.iter().filter(is_possible).cloned());
+        let is_possible = |loss: &Alignment| self.processes.iter().any(|it| it.suggests(loss));
+        single.extend(self.saved_statements().into_iter().filter(is_possible));
         // The programs may have changed in several places.
         let mut all = Vec::from_iter(self.processes.iter().map(|it| it.combine(&single)));
         all.append(&mut single);
-        all.extend(self.earlier_faults(&statements));
-        for number in 0..faults(self.actual).len() {
-            let sites = self.sites_before_fault(number).into_iter().rev();
-            let earlier = sites.skip(1).take(POSTPONEMENT_MAX);
-            all.extend(earlier.map(|site| Alignment::gaining([site])));
-        }
         all
     }
+}
 
-    /// Returns the alignment that postpones the fault with this number by one more statement than `alignment`,
-    /// under which the run was made.
-    fn postponing(&self, alignment: &Alignment, number: usize) -> Option<Alignment> {
-        let last = self.sites_before_fault(number).pop()?;
-        let further = alignment.with(&Alignment::gaining([last]));
-        (further != *alignment && further.gained.len() <= POSTPONEMENT_MAX).then_some(further)
+/// The steps of a victim up to its fault, in the saved order and in a run.
+struct Placement<'a> {
+    saved: Vec<Step<'a>>,
+    /// This is empty if the fault has not struck in the run.
+    actual: Vec<Step<'a>>,
+}
+
+impl<'a> Placement<'a> {
+    /// Returns the placement of the `saved` fault with this number, unless it has certainly struck at its place in
+    /// the `actual` events.
+    fn guessed(saved: &'a [Event], actual: &'a [Event], number: usize) -> Option<Placement<'a>> {
+        let all = faults(saved);
+        let then = *all.get(number)?;
+        let is_such = |it: &Fault| (it.victim, it.kind) == (then.victim, then.kind);
+        let earlier = all[..number].iter().filter(|it| is_such(it)).count();
+        let now = faults(actual).into_iter().filter(is_such).nth(earlier);
+        let placement = Placement {
+            saved: steps_before(saved, then),
+            actual: now.map_or(Vec::new(), |now| steps_before(actual, now)),
+        };
+        (!placement.is_certain()).then_some(placement)
+    }
+
+    /// Returns whether the fault has followed the same statements as in the saved order, from the last query or write on.
+    fn is_certain(&self) -> bool {
+        let mut actual = self.actual.iter().rev().filter(|it| it.site.is_some());
+        for then in self.saved.iter().rev().filter(|it| it.site.is_some()) {
+            let is_same =
+                |now: &Step<'_>| now.is_identical_to(then) && now.occurrence == then.occurrence;
+            if !actual.next().is_some_and(is_same) {
+                return false;
+            }
+            if then.is_query_or_write() {
+                break;
+            }
+        }
+        true
+    }
+
+    /// Returns the changes that let the fault strike at each earlier statement with the command of its last one,
+    /// because the saved statements from there on are gone.
+    fn earlier(&self) -> Vec<Alignment> {
+        let steps = self.saved.iter().rev().skip_while(|it| it.site.is_none());
+        let steps = Vec::from_iter(steps.take_while(|it| it.site.is_some()));
+        let has_command = |at: &usize| {
+            let [one, last] = [*at, 0].map(|at| steps[at].event.statement.as_ref());
+            likeness::have_same_command(one, last)
+        };
+        let losing = |first: usize| Alignment::losing(steps[1..=first].iter().map(|it| it.at));
+        Vec::from_iter((1..steps.len()).filter(has_command).map(losing))
+    }
+
+    /// Returns the change that lets the fault strike one statement later than under `alignment`, which the run has had.
+    fn later(&self, alignment: &Alignment) -> Option<Alignment> {
+        let mut steps = self.actual.iter().rev().filter(|it| !alignment.is_new(it));
+        let passed = steps.find_map(|it| Some((it.site.as_ref()?.shape.clone(), it.occurrence)))?;
+        Some(Alignment {
+            passed: BTreeSet::from([passed]),
+            ..Alignment::default()
+        })
+    }
+}
+
+/// An alignment that has yet to be run.
+#[derive(Default)]
+struct Candidate {
+    alignment: Alignment,
+    /// The numbers of the faults that may be moved to an earlier place after its run.
+    may_hasten: Range<usize>,
+    /// The numbers of the faults that may be moved to a later place after its run.
+    may_postpone: Range<usize>,
+}
+
+impl Candidate {
+    /// Returns the candidates that move one fault from its place in the `actual` events, which are the run of this one.
+    /// A moved fault leaves the faults before it where they are, so that each combination of places is tried once.
+    fn successors(&self, saved: &[Event], actual: &[Event]) -> Vec<Candidate> {
+        let mut all = Vec::new();
+        let end = self.may_postpone.end;
+        for number in self.may_postpone.clone() {
+            let Some(placement) = Placement::guessed(saved, actual, number) else {
+                continue;
+            };
+            let candidate = |change: Alignment, first: usize| Candidate {
+                alignment: self.alignment.with(&change),
+                may_hasten: number + 1..end,
+                may_postpone: first..end,
+            };
+            let later = placement.later(&self.alignment);
+            all.extend(later.map(|change| candidate(change, number)));
+            if self.may_hasten.contains(&number) {
+                let earlier = placement.earlier().into_iter();
+                all.extend(earlier.map(|change| candidate(change, number + 1)));
+            }
+        }
+        all
     }
 }
 
@@ -446,29 +520,31 @@ pub fn realign<T, E>(
     actual: &[Event],
     mut run: impl FnMut(&Alignment) -> Result<ControlFlow<T, Vec<Event>>, E>,
 ) -> Result<Realigned<T>, E> {
-    let evidence = Evidence::new(saved, actual);
-    // Each alignment comes with the number of the fault that it postpones, if the next one is to do so further.
-    let mut untried = VecDeque::new();
-    for number in 0..faults(actual).len() {
-        let later = evidence.postponing(&Alignment::default(), number);
-        untried.extend(later.map(|it| (it, Some(number))));
-    }
-    untried.extend(evidence.alignments().into_iter().map(|it| (it, None)));
-    let mut tried = vec![Alignment::default()];
-    while let Some((alignment, fault)) = untried.pop_front() {
-        if tried.contains(&alignment) {
+    let all_faults = 0..faults(saved).len();
+    let first = Candidate {
+        alignment: Alignment::default(),
+        may_hasten: all_faults.clone(),
+        may_postpone: all_faults,
+    };
+    let mut untried = VecDeque::from(first.successors(saved, actual));
+    let others = Evidence::new(saved, actual).alignments().into_iter();
+    untried.extend(others.map(|alignment| Candidate {
+        alignment,
+        ..Candidate::default()
+    }));
+    let mut tried = vec![first.alignment];
+    while let Some(candidate) = untried.pop_front() {
+        if tried.contains(&candidate.alignment) {
             continue;
         }
         if tried.len() > RUNS_MAX {
             return Ok(Realigned::CutShort);
         }
-        let events = match run(&alignment)? {
+        match run(&candidate.alignment)? {
             ControlFlow::Break(violation) => return Ok(Realigned::Failed(violation)),
-            ControlFlow::Continue(events) => events,
-        };
-        let later = fault.and_then(|it| Evidence::new(saved, &events).postponing(&alignment, it));
-        untried.extend(later.map(|it| (it, fault)));
-        tried.push(alignment);
+            ControlFlow::Continue(events) => untried.extend(candidate.successors(saved, &events)),
+        }
+        tried.push(candidate.alignment);
     }
     Ok(Realigned::Passed)
 }
@@ -496,7 +572,7 @@ mod tests {
     fn follow(saved: &[Event], code: &[&str], alignment: &Alignment) -> Vec<Event> {
         let mut rest = [code, code];
         let mut actual = Vec::new();
-        for event in alignment.remaining(saved) {
+        'order: for event in alignment.remaining(saved) {
             let process = likeness::process_in(event.choice).unwrap();
             let own = &mut rest[usize::from(process.0)];
             if event.statement.is_none() {
@@ -504,7 +580,10 @@ mod tests {
                 actual.push(event);
                 continue;
             }
-            while let Some(sql) = own.split_off_first() {
+            loop {
+                let Some(sql) = own.split_off_first() else {
+                    break 'order;
+                };
                 let is_new = alignment.is_gained(&actual, process, &Statement::batch(*sql));
                 let next = step(process.0, sql);
                 let is_saved = !is_new && likeness::are_alike(&event, &next);
@@ -559,6 +638,55 @@ mod tests {
         let code = ["UPDATE a", "UPDATE b", "UPDATE c"];
         assert_tries(&saved, &code, "a b crash");
         assert_tries(&saved, &code, "a crash");
+        assert_tries(&saved, &code[..2], "a crash");
+    }
+
+    /// Returns `count` statements that differ in their last word, which is `a`, `aa` and so on.
+    fn updates(count: usize) -> Vec<String> {
+        Vec::from_iter((1..=count).map(|length| format!("UPDATE {}", "a".repeat(length))))
+    }
+
+    #[test]
+    fn a_crash_is_tried_at_any_distance_from_its_saved_place() {
+        let code = updates(9);
+        let code = Vec::from_iter(code.iter().map(String::as_str));
+        let mut long = vec![(0, "UPDATE"); 9];
+        long.push((0, CRASH));
+        for (saved, first) in [(&long[8..], 2), (&long[..], 1)] {
+            let runs = further_runs(saved, &code);
+            for length in first..first + 8 {
+                let place = format!(" {} crash", "a".repeat(length));
+                let is_there = |run: &String| format!(" {run}").contains(&place);
+                assert!(runs.iter().any(is_there), "{place}: {runs:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_crash_is_moved_past_statements_that_it_has_met_before() {
+        let code = ["UPDATE n = 0", "SELECT a", "UPDATE n = 1", "DELETE b"];
+        assert_tries(&[(0, "UPDATE"), (0, CRASH)], &code, "0 a 1 crash");
+        let saved = [(0, "UPDATE a"), (0, "UPDATE b"), (0, CRASH)];
+        let code = ["UPDATE x", "UPDATE y", "UPDATE a", "UPDATE b"];
+        assert_tries(&saved, &code, "x y a b crash");
+    }
+
+    #[test]
+    fn two_crashes_are_moved_together() {
+        let saved = [(0, "UPDATE"), (0, CRASH), (1, "DELETE"), (1, CRASH)];
+        let code = ["UPDATE a", "UPDATE b", "DELETE c", "DELETE d"];
+        assert_tries(&saved, &code, "a b crash a b c d crash");
+    }
+
+    #[test]
+    fn a_crash_with_too_many_places_cuts_the_replay_short() {
+        let saved = events(&[(0, "UPDATE"), (0, CRASH)]);
+        let code = updates(RUNS_MAX + 2);
+        let code = Vec::from_iter(code.iter().map(String::as_str));
+        let run = |alignment: &Alignment| follow(&saved, &code, alignment);
+        let first = run(&Alignment::default());
+        let result = realign::<(), ()>(&saved, &first, |it| Ok(ControlFlow::Continue(run(it))));
+        assert_eq!(result, Ok(Realigned::CutShort));
     }
 
     #[test]

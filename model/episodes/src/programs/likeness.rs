@@ -112,12 +112,28 @@ pub fn process_in(choice: Choice) -> Option<ProcessId> {
     }
 }
 
-/// Returns the process of the event with this index. A kill names only a session, whose other events name its process.
-pub fn process_at(events: &[Event], at: usize) -> Option<ProcessId> {
-    let mut own = events[..=at]
-        .iter()
-        .filter(|it| it.actor == events[at].actor);
-    own.find_map(|it| process_in(it.choice))
+/// Returns the processes that the event with this index strikes, if it is a fault. An advance of the clock pauses those
+/// that could have taken their next step before it.
+pub fn victims(events: &[Event], at: usize) -> Vec<ProcessId> {
+    match events[at].choice {
+        Choice::Advance(_) => {
+            let mut seen = Vec::new();
+            let paused = events[at..].iter().filter_map(|event| {
+                let process = process_in(event.choice).filter(|it| !seen.contains(it))?;
+                seen.push(process);
+                is_ready_step(event).then_some(process)
+            });
+            paused.collect()
+        }
+        // A kill names only a session, whose other events name its process.
+        Choice::Crash(_) | Choice::Kill(_) | Choice::LoseConnection(..) => {
+            let own = events[..=at]
+                .iter()
+                .filter(|it| it.actor == events[at].actor);
+            Vec::from_iter(own.filter_map(|it| process_in(it.choice)).take(1))
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Returns whether the event `now` repeats the `saved` one.

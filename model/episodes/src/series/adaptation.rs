@@ -9,25 +9,23 @@
 //! * So is another statement that seems to be new. That is a *guess*, which is kept only if the run then follows the saved
 //!   order further.
 //!
-//! A run can also repeat the saved events although a new statement with the same command has taken the place of a fault.
-//! Before a pass counts, the fault is therefore [shifted](Variant::shifted) to the neighboring statements.
+//! A rule can also mistake a new statement for its own, if both have the same digest or if it only counts statements. A pass
+//! therefore counts only after such a fault has been tried at all its [other placements](Variant::other_placements).
+//! Nothing repairs a [lost statement](Trial::has_lost_statement), so a pass does not count after one.
 //!
 //! A repaired plan has the faults of the saved one, and is judged like any other. A wrong repair thus only costs a run.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::fault::FaultKind;
-use rowlock_model::schedule::{Event, ProcessId};
+use rowlock_model::schedule::{Choice, Event, ProcessId, StatementKind};
 
 use super::saved_episodes::SavedEpisodes;
 use crate::plan::{Place, PlaceKind, Plan, Trigger};
 use crate::programs::alignment::UNTRIED;
 use crate::programs::likeness;
 use crate::runner::Trail;
-
-/// The greatest number of consecutive statements that one guess takes for new ones.
-const GUESSED_STATEMENTS_MAX: usize = 4;
 
 /// The number of other random orders that are tried if the saved one cannot be followed.
 const OTHER_ORDERS: u64 = 3;
@@ -47,8 +45,22 @@ pub(super) struct Trial {
     pub(super) trail: Trail,
     /// The places of its rules that the workers have reached.
     pub(super) reached: BTreeSet<Place>,
+    /// The number of [different statements](crate::catalog::job_path::statements_per_place) at each of its places.
+    pub(super) statements_per_place: BTreeMap<Place, usize>,
     /// The number of steps that the run had taken when its last fault struck.
     pub(super) last_fault: usize,
+}
+
+fn is_step_of(event: &Event, process: ProcessId) -> bool {
+    likeness::process_in(event.choice) == Some(process)
+}
+
+fn processes_in(events: &[Event]) -> BTreeSet<ProcessId> {
+    BTreeSet::from_iter(
+        events
+            .iter()
+            .filter_map(|it| likeness::process_in(it.choice)),
+    )
 }
 
 impl Trial {
@@ -75,7 +87,7 @@ impl Trial {
     /// the run departs. These are its statements up to that step, or any one of a series with the same command.
     fn new_sites(&self, saved: &[Event], process: ProcessId) -> Vec<BTreeSet<u64>> {
         let (count, departure) = self.agreement(saved);
-        let is_own = |event: &Event| likeness::process_in(event.choice) == Some(process);
+        let is_own = |event: &Event| is_step_of(event, process);
         let own = (0..self.events.len())
             .filter(|at| is_own(&self.events[*at]) && !self.trail.added_steps.contains(at));
         let (earlier, later): (Vec<usize>, Vec<usize>) = own.partition(|at| *at < departure);
@@ -94,10 +106,84 @@ impl Trial {
         let series =
             series.take_while(|at| likeness::are_alike(&self.events[**at], &self.events[*next]));
         let mut all = Vec::from_iter(series.filter_map(site).map(|it| BTreeSet::from([it])));
-        let mut near = later.iter().take(GUESSED_STATEMENTS_MAX + 1);
-        let surplus = &later[..near.position(is_expected).unwrap_or(1)];
+        let surplus = &later[..later.iter().position(is_expected).unwrap_or(1)];
         all.extend(surplus.iter().map(site).collect::<Option<_>>());
         all
+    }
+
+    /// Returns whether the run departs from the `saved` events because a process no longer has one of their statements. That
+    /// process takes its remaining steps up to its next wait without the statement, and no process sends it after the same steps.
+    pub(super) fn has_lost_statement(&self, saved: &[Event]) -> bool {
+        let (count, departure) = self.agreement(saved);
+        let Some(process) = saved
+            .get(count)
+            .and_then(|it| likeness::process_in(it.choice))
+        else {
+            return false;
+        };
+        let mut actual = self.steps_of(process, departure).peekable();
+        let mut skipped = Vec::<&Event>::new();
+        let mut has_continued = false;
+        for then in saved[count..].iter().filter(|it| is_step_of(it, process)) {
+            if actual
+                .next_if(|now| likeness::are_alike(then, now))
+                .is_some()
+            {
+                has_continued = !skipped.is_empty();
+            } else if then
+                .statement
+                .iter()
+                .any(|it| it.kind == StatementKind::Sql)
+            {
+                skipped.push(then);
+            } else {
+                return false;
+            }
+            if skipped.is_empty() || !likeness::is_ready_step(then) {
+                break;
+            }
+            let is_next = |it: &&Event| {
+                actual
+                    .peek()
+                    .is_some_and(|now| likeness::are_alike(it, now))
+            };
+            // A skipped statement that comes directly after the others has only been moved.
+            if has_continued && skipped.iter().any(is_next) {
+                return false;
+            }
+        }
+        has_continued && !self.has_stretch(&saved[..=count], process)
+    }
+
+    /// Iterates over the steps of `process` from the event `start` on, apart from the added ones.
+    fn steps_of(&self, process: ProcessId, start: usize) -> impl Iterator<Item = &Event> {
+        let own = (start..self.events.len()).filter(|at| !self.trail.added_steps.contains(at));
+        let own = own.map(|at| &self.events[at]);
+        own.filter(move |event| is_step_of(event, process))
+    }
+
+    /// Returns whether any process of the run sends the commands that `process` has sent since its last wait in `saved`.
+    fn has_stretch(&self, saved: &[Event], process: ProcessId) -> bool {
+        let steps = saved.iter().rev().filter(|it| is_step_of(it, process));
+        let stretch = Vec::from_iter(steps.take_while(|it| likeness::is_ready_step(it)));
+        let is_stretch = |steps: &[&Event]| {
+            steps.iter().rev().zip(&stretch).all(|(now, then)| {
+                likeness::have_same_command(then.statement.as_ref(), now.statement.as_ref())
+            })
+        };
+        processes_in(&self.events).into_iter().any(|other| {
+            let steps = Vec::from_iter(self.steps_of(other, 0));
+            steps.windows(stretch.len().max(1)).any(is_stretch)
+        })
+    }
+
+    /// Returns the number of statements that the workers have sent before they have first waited.
+    fn starting_statements(&self) -> usize {
+        let places = &self.trail.places;
+        let first = places.first().map_or(0, |(step, _)| *step);
+        let is_wait = |at: &usize| matches!(self.events[*at].choice, Choice::Advance(_));
+        let end = (first..self.events.len()).find(is_wait);
+        places.partition_point(|(step, _)| end.is_none_or(|end| *step < end))
     }
 
     /// Returns the triggers of `plan` that wait for a statement or an event in vain. A fault that follows
@@ -162,8 +248,7 @@ impl Variant {
     fn guesses(&self, trial: &Trial, saved: &[Event]) -> Vec<Variant> {
         let rules = self.episodes.plans.iter().flat_map(|plan| &plan.rules);
         let aims = BTreeSet::from_iter(rules.filter_map(|rule| Some(rule.trigger.place()?.site)));
-        let processes = saved.iter().map(|event| likeness::process_in(event.choice));
-        let processes = BTreeSet::from_iter(processes.flatten()).into_iter();
+        let processes = processes_in(saved).into_iter();
         let guesses = processes.flat_map(|process| trial.new_sites(saved, process));
         let variant = |sites: BTreeSet<u64>| Variant {
             episodes: self.episodes.clone(),
@@ -172,32 +257,43 @@ impl Variant {
         Vec::from_iter(guesses.filter(|it| it.is_disjoint(&aims)).map(variant))
     }
 
-    /// Returns the variants whose rules let a few more or fewer statements pass before they fire. A rule that counts all
-    /// statements is shifted by each new one. A rule with a place is shifted by one that differs only in its values.
-    pub(super) fn shifted(&self) -> Vec<Variant> {
-        let at_place = [1, -1].map(|by| (true, by));
-        let at_any_statement = [1, -1, 2, -2].map(|by| (false, by));
-        let shift = |(has_place, by): (bool, isize)| {
-            let mut variant = self.clone();
-            let plans = variant.episodes.plans.iter_mut();
-            let triggers = plans
-                .flat_map(|plan| &mut plan.rules)
-                .map(|it| &mut it.trigger);
-            let triggers = triggers.filter(|it| it.place().is_some() == has_place);
-            for passes in triggers.filter_map(Trigger::passes_mut) {
-                *passes = passes.checked_add_signed(by).unwrap_or(*passes);
+    /// Returns the variants in which the faults strike at the other statements that their rules may mean, according to
+    /// the `trial` of this one. Returns at most `limit` of them.
+    pub(super) fn other_placements(&self, trial: &Trial, limit: usize) -> Vec<Variant> {
+        let mut all = vec![self.clone()];
+        for (episode, plan) in self.episodes.plans.iter().enumerate() {
+            for (at, rule) in plan.rules.iter().enumerate() {
+                let (saved, reach) = match rule.trigger {
+                    _ if rule.fault().is_none() => continue,
+                    Trigger::At { place, passes, .. } => {
+                        let count = trial.statements_per_place.get(&place);
+                        let others = count.map_or(0, |count| count.saturating_sub(1));
+                        (
+                            passes,
+                            passes.saturating_sub(others)..=passes.saturating_add(others),
+                        )
+                    }
+                    Trigger::Statement { passes, .. } | Trigger::DuringStatement(passes) => {
+                        (passes, 0..=passes.max(trial.starting_statements()))
+                    }
+                    _ => continue,
+                };
+                let others = reach.filter(|passes| *passes != saved);
+                let moved = others.flat_map(|passes| {
+                    all.iter().cloned().filter_map(move |mut variant| {
+                        let rule = &mut variant.episodes.plans[episode].rules[at];
+                        *rule.trigger.passes_mut()? = passes;
+                        Some(variant)
+                    })
+                });
+                let moved = Vec::from_iter(moved.take(limit + 1 - all.len()));
+                all.extend(moved);
             }
-            (variant != *self).then_some(variant)
-        };
-        Vec::from_iter(
-            at_place
-                .into_iter()
-                .chain(at_any_statement)
-                .filter_map(shift),
-        )
+        }
+        all.split_off(1)
     }
 
-    /// Returns the variants with other random orders. After a removed statement, the saved order is only one of those.
+    /// Returns the variants with other random orders. After a lost statement, the saved order is only one of those.
     pub(super) fn reordered(&self) -> Vec<Variant> {
         let reorder = |nth| Variant {
             episodes: self.episodes.in_other_order(nth),
@@ -254,10 +350,9 @@ impl Merit {
         self.placement == Placement::Kept && self.has_passed && self.repeated == events
     }
 
-    /// Returns why a replay whose best run has this merit says nothing about an order with this many `events`,
-    /// although that run has passed.
-    pub(super) fn doubt(self, events: usize, has_untried_repairs: bool) -> Option<String> {
-        let is_cut_short = has_untried_repairs && !self.is_faithful(events);
+    /// Returns why a replay whose best run has this merit says nothing about its order, although that run has passed.
+    /// The replay `is_cut_short` if one of its repairs has not been run, or has had no result.
+    pub(super) fn doubt(self, is_cut_short: bool) -> Option<String> {
         match self.placement {
             Placement::Moved(kind) => Some(format!(
                 "the place of {} is gone, so that fault was moved to other places, where it has caused no violation{}",
@@ -268,9 +363,7 @@ impl Merit {
                     String::new()
                 }
             )),
-            _ => {
-                is_cut_short.then(|| format!("the programs have taken other steps, and {UNTRIED}"))
-            }
+            _ => is_cut_short.then(|| format!("the programs have changed, and {UNTRIED}")),
         }
     }
 }
@@ -418,10 +511,11 @@ mod tests {
         };
         let moved = passed(Placement::Moved(FaultKind::Crash), 4);
         for has_untried in [false, true] {
-            assert!(moved.doubt(5, has_untried).unwrap().contains("was moved"));
-            assert_eq!(passed(Placement::Kept, 5).doubt(5, has_untried), None);
-            let departed = passed(Placement::Kept, 4).doubt(5, has_untried);
-            assert_eq!(departed.is_some(), has_untried);
+            assert!(moved.doubt(has_untried).unwrap().contains("was moved"));
+            for repeated in [4, 5] {
+                let doubt = passed(Placement::Kept, repeated).doubt(has_untried);
+                assert_eq!(doubt.is_some(), has_untried);
+            }
         }
         let undecided = Merit {
             has_passed: false,
@@ -429,6 +523,43 @@ mod tests {
         };
         assert!(passed(Placement::Missed, 5) < moved && moved < undecided);
         assert!(undecided < passed(Placement::Kept, 0));
+    }
+
+    #[test]
+    fn a_fault_is_tried_at_each_statement_with_its_digest() {
+        let mut trial = Trial::default();
+        let mut passes = |count, limit| {
+            let place = place(0, PlaceKind::Write);
+            trial.statements_per_place.insert(place, count);
+            let all = crash_after(0).other_placements(&trial, limit).into_iter();
+            Vec::from_iter(
+                all.flat_map(|mut it| it.episodes.plans[0].rules[0].trigger.passes_mut().copied()),
+            )
+        };
+        assert!(passes(1, 9).is_empty());
+        assert_eq!(passes(5, 9), [1, 2, 3, 4]);
+        assert_eq!(passes(5, 2), [1, 2]);
+    }
+
+    #[test]
+    fn a_statement_is_lost_only_if_it_is_neither_moved_nor_replaced_nor_sent_by_another_worker() {
+        let saved = ["SELECT", "INSERT", "UPDATE", "DELETE"].map(|sql| step(0, sql));
+        let has_lost = |own: &str, other: &str| {
+            let steps = |process, text: &str| {
+                Vec::from_iter(text.split_whitespace().map(|sql| step(process, sql)))
+            };
+            let trial = Trial {
+                events: [steps(0, own), steps(1, other)].concat(),
+                ..Trial::default()
+            };
+            trial.has_lost_statement(&saved)
+        };
+        assert!(has_lost("SELECT UPDATE DELETE", ""));
+        assert!(has_lost("SELECT DELETE", "SELECT DELETE"));
+        assert!(!has_lost("SELECT INSERT UPDATE DELETE", ""));
+        assert!(!has_lost("SELECT UPDATE INSERT DELETE", ""));
+        assert!(!has_lost("SELECT MERGE UPDATE DELETE", ""));
+        assert!(!has_lost("SELECT DELETE", "SELECT INSERT UPDATE DELETE"));
     }
 
     #[test]

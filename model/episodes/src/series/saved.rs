@@ -6,7 +6,7 @@
 //! and the run is then judged like any other episode. If the program has changed, the plans are
 //! [adapted](super::adaptation) to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -18,15 +18,16 @@ use super::adaptation::{Merit, Placement, Repairs, Trial, Variant};
 use super::examples::{Example, Illustration};
 use super::saved_episodes::SavedEpisodes;
 use super::state::{Extent, Failure, Halt, Series, SeriesRun};
-use crate::catalog::job_path::{CorePoint, JobPath};
+use crate::catalog::job_path::{CorePoint, JobPath, statements_per_place};
 use crate::history::{Record, Summary};
 use crate::judge::{Judgment, Unknown};
-use crate::plan::{Fault, Plan, Rule};
+use crate::plan::{Fault, Place, Plan, Rule};
 use crate::programs::alignment::UNTRIED;
 use crate::testbed::Error;
 use crate::time::FINAL_SETTLING;
 
-/// The greatest number of repairs that one replay tries. A replay that needs more is inconclusive.
+/// The greatest number of repairs, and of other placements of its faults, that one replay tries. A replay that needs more
+/// is inconclusive.
 const REPAIRS_MAX: usize = 16;
 
 /// The run that has repeated saved episodes.
@@ -175,14 +176,18 @@ impl SeriesRun<'_> {
             return inconclusive("it is for more workers than this check has");
         }
         let mut handler = None;
+        let mut statements = BTreeMap::new();
         if let Some(faulty) = saved.plans.iter().find(|plan| plan.fault().is_some()) {
-            let (have_exited, path) = self.observe_workers()?;
-            handler = path.place_of(CorePoint::Handler);
+            let have_exited = self.observe_workers()?;
+            let entries = self.judge.history().entries();
+            handler = JobPath::of(entries).place_of(CorePoint::Handler);
+            statements = statements_per_place(entries);
+            self.runner.testbed.forget();
             if faulty.runs_once && !have_exited {
                 return inconclusive("it is for programs that exit, and these do not");
             }
         }
-        match self.rerun_adapted(saved, order, replayed) {
+        match self.rerun_adapted(saved, order, &statements, replayed) {
             Err(Halt::Failed(mut failure)) => {
                 if self.has_limited_attempts(&failure, handler)? {
                     return inconclusive(
@@ -215,16 +220,19 @@ impl SeriesRun<'_> {
 
     /// Runs the `saved` episodes, and then their repairs, until a run fails or has followed the saved `order` with all
     /// its faults. Otherwise the run that has come nearest to that counts. If it has passed, its neighbors are run too.
+    /// `statements` are the [statements per place](statements_per_place) in a run with one job and no fault.
     fn rerun_adapted(
         &mut self,
         saved: &SavedEpisodes,
         order: Option<(&[Event], &str)>,
+        statements: &BTreeMap<Place, usize>,
         replayed: &mut Replayed,
     ) -> Result<(), Halt> {
         let (events, property) = order.unwrap_or_default();
         let mut repairs = Repairs::default();
         let mut next = Some(Variant::new(saved));
-        let mut best: Option<(Merit, Variant)> = None;
+        let mut best: Option<(Merit, Variant, Trial)> = None;
+        let mut has_undecided_place = false;
         let mut is_accounted = false;
         for repairs_left in (0..=REPAIRS_MAX).rev() {
             let Some(variant) = next.take() else { break };
@@ -247,7 +255,7 @@ impl SeriesRun<'_> {
                 let is_only_tried = repairs.is_guessing()
                     || best
                         .iter()
-                        .any(|(merit, _)| merit.is_faithful(events.len()));
+                        .any(|(merit, ..)| merit.is_faithful(events.len()));
                 let is_final = result.as_ref().is_err_and(|halt| {
                     matches!(halt, Halt::Failed(_) | Halt::Error(_))
                         && !(is_only_tried && is_other_failure(halt, property))
@@ -274,6 +282,7 @@ impl SeriesRun<'_> {
             // A moved fault may have struck at a new statement with the saved command, so it gets its other places too.
             let is_settled = (merit.is_faithful(events.len()) && moved_fault.is_none())
                 || (is_accounted && merit.placement == Placement::Kept);
+            has_undecided_place |= moved_fault.is_some() && missed_fault.is_none() && !has_passed;
             let is_wrong_guess = repairs.is_wrong_guess(merit.repeated);
             if order.is_some() && !is_settled {
                 if !is_wrong_guess {
@@ -281,19 +290,19 @@ impl SeriesRun<'_> {
                 }
                 next = repairs.take_best();
             }
-            if !is_wrong_guess && best.as_ref().is_none_or(|(other, _)| merit > *other) {
-                best = Some((merit, variant));
+            if !is_wrong_guess && best.as_ref().is_none_or(|(other, ..)| merit > *other) {
                 *replayed = Replayed {
-                    events: trial.events,
+                    events: trial.events.clone(),
                     missed_fault,
                 };
+                best = Some((merit, variant, trial));
             }
             if next.is_none() || repairs_left == 0 || is_last {
                 break;
             }
             self.runner.testbed.forget();
         }
-        let Some((merit, variant)) = best else {
+        let Some((merit, variant, mut trial)) = best else {
             return Ok(());
         };
         if !merit.has_passed {
@@ -302,51 +311,65 @@ impl SeriesRun<'_> {
             let judgment = self.rerun_saved(&variant.episodes)?;
             self.resolve_saved(judgment)?;
         }
-        if let Some(reason) = merit.doubt(events.len(), next.is_some()) {
+        if let Some(reason) = merit.doubt(next.is_some() || has_undecided_place) {
             return Err(Halt::Stopped(reason));
         }
         if events.is_empty() || is_accounted || merit.placement == Placement::Missed {
             return Ok(());
         }
-        self.run_neighbors(&variant, property, merit.repeated < events.len())
+        // The trial also counts the visits for further jobs, so it matters only for the places that no ordinary job reaches.
+        trial.statements_per_place.extend(statements);
+        self.run_neighbors(&variant, &trial, (events, property))
     }
 
-    /// Runs the variants that may violate the saved `property` although `variant` has passed. Other random orders are among
-    /// them if that run `has_departed` from the saved one, but only for as long as most of the budget is left.
+    /// Runs the variants that may repeat the violation of the saved `order`, although the `trial` of `variant` has passed.
+    ///
+    /// # Errors
+    /// Returns that violation, or says that some of those variants remain untried.
     fn run_neighbors(
         &mut self,
         variant: &Variant,
-        property: &str,
-        has_departed: bool,
+        trial: &Trial,
+        (events, property): (&[Event], &str),
     ) -> Result<(), Halt> {
         let reserve = work::left() / 2;
-        for shifted in variant.shifted() {
-            self.look_for_failure(shifted, property)?;
-            if work::is_exhausted() {
-                return Err(Halt::Stopped(UNTRIED.to_owned()));
-            }
+        let placements = variant.other_placements(trial, REPAIRS_MAX + 1);
+        let mut is_complete = placements.len() <= REPAIRS_MAX;
+        for placed in placements.into_iter().take(REPAIRS_MAX) {
+            is_complete &= !work::is_exhausted() && self.look_for_failure(placed, property)?;
         }
-        for reordered in variant.reordered() {
-            if has_departed && work::left() > reserve {
-                self.look_for_failure(reordered, property)?;
+        if trial.has_lost_statement(events) {
+            for reordered in variant.reordered() {
+                if work::left() > reserve {
+                    self.look_for_failure(reordered, property)?;
+                }
             }
+            let reason = format!("a statement of the saved order is gone, and {UNTRIED}");
+            return Err(Halt::Stopped(reason));
         }
-        Ok(())
+        if is_complete {
+            return Ok(());
+        }
+        let reason = format!("a fault may belong to other statements, and {UNTRIED}");
+        Err(Halt::Stopped(reason))
     }
 
-    /// Runs `variant`, and ignores any result other than a violation of `property` or an error.
-    fn look_for_failure(&mut self, variant: Variant, property: &str) -> Result<(), Halt> {
+    /// Runs `variant`, and returns whether it has passed.
+    ///
+    /// # Errors
+    /// Returns a violation of `property`, or an error of the runner.
+    fn look_for_failure(&mut self, variant: Variant, property: &str) -> Result<bool, Halt> {
         self.runner.testbed.forget();
         self.runner.added_sites = Some(variant.added_sites);
         if self.accounts_for_failure(&variant.episodes)? {
-            return Ok(());
+            return Ok(true);
         }
         self.judge.tally.counts.episodes = variant.episodes.found_in;
         let judgment = self.rerun_saved(&variant.episodes)?;
-        match self.resolve(judgment) {
-            Err(halt) if is_other_failure(&halt, property) => Ok(()),
+        match self.resolve_saved(judgment) {
+            Err(halt) if is_other_failure(&halt, property) => Ok(false),
             Err(halt @ (Halt::Failed(_) | Halt::Error(_))) => Err(halt),
-            _ => Ok(()),
+            result => Ok(result.is_ok()),
         }
     }
 
@@ -361,6 +384,7 @@ impl SeriesRun<'_> {
         let fault = entries.rfind(|entry| matches!(entry.record, Record::FaultBegan { .. }));
         Trial {
             last_fault: fault.map_or(0, |entry| entry.steps),
+            statements_per_place: statements_per_place(self.judge.history().entries()),
             events: Vec::new(),
             trail: self.runner.trail(),
             reached: reached.collect(),
@@ -374,9 +398,9 @@ impl SeriesRun<'_> {
     }
 
     /// Runs an episode without a fault, as every series does first. Returns whether all programs
-    /// have exited in it, and the path of its job. Unless a program is known to exit by itself, its exit
+    /// have exited in it. Unless a program is known to exit by itself, its exit
     /// after a fault is taken for a crash.
-    fn observe_workers(&mut self) -> Result<(bool, JobPath), Halt> {
+    fn observe_workers(&mut self) -> Result<bool, Halt> {
         let mut plan = self.catalog.fixed(1);
         if !self.has_producer() {
             plan.settling.micros = FINAL_SETTLING;
@@ -387,10 +411,7 @@ impl SeriesRun<'_> {
         {
             self.resolve(judgment)?;
         }
-        let have_exited = self.runner.have_all_exited();
-        let path = JobPath::of(self.judge.history().entries());
-        self.runner.testbed.forget();
-        Ok((have_exited, path))
+        Ok(self.runner.have_all_exited())
     }
 }
 

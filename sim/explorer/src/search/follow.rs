@@ -109,8 +109,10 @@ impl ActiveExploration {
         if !matches!(first.verdict, Verdict::Incomplete(_)) {
             return Ok(first);
         }
+        let mut has_unjudged_run = false;
         let realigned = alignment::realign(&saved.events, &first.events, |alignment| {
             let other = self.follow_aligned(saved, delays, alignment)?;
+            has_unjudged_run |= matches!(other.verdict, Verdict::Unsupported(_));
             Ok::<_, ExploreError>(match other.verdict.violation() {
                 Some(_) => ControlFlow::Break(other),
                 None => ControlFlow::Continue(other.events),
@@ -118,8 +120,8 @@ impl ActiveExploration {
         })?;
         match realigned {
             Realigned::Failed(other) => return Ok(other),
-            Realigned::Passed => {}
-            Realigned::CutShort => first.verdict = Verdict::stopped(alignment::UNTRIED),
+            Realigned::Passed if !has_unjudged_run => {}
+            _ => first.verdict = Verdict::stopped(alignment::UNTRIED),
         }
         Ok(first)
     }
