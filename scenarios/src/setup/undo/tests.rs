@@ -219,6 +219,7 @@ fn a_heading_counts_only_with_an_effect() {
         ALTER TYPE e ADD VALUE 'b';<br>-- Down<br>-- Replace the type.<br>DROP TYPE e; CREATE TYPE e AS ENUM ('a') => e
         ALTER TABLE t DROP CONSTRAINT t_check, ADD CHECK ((a > b));<br>-- Down<br>-- The old rule.<br>ALTER TABLE t DROP CONSTRAINT t_check => t_check
         UPDATE t SET a = a * 2;<br>-- Undo<br>BEGIN; UPDATE t SET a = a / 2 => -- Down
+        UPDATE t SET a = a * 2;<br>-- Undo:<br>-- Halve it.<br>UPDATE t SET a = a / 2 => -- Down
         SELECT install();<br>-- Undo:<br>SELECT uninstall() => -- Down
         CREATE TABLE t (a int);<br>-- Rollback:<br>-- none needed<br>UPDATE t SET a = 1 =>
         CREATE TABLE t (a int);<br>-- Rollback:<br>-- none needed<br>CREATE INDEX i ON t (a) =>

@@ -38,8 +38,8 @@ pub(super) enum Heading {
     /// SQL follows it directly. The rest of the file must then change neither the schema nor the rows of a table that
     /// the version has changed.
     Bare,
-    /// Other comments follow it, which may be all of its section. The rest of the file must then reverse no change,
-    /// and may only add to a schema to which the version has only added.
+    /// Other comments follow it, which may be all of its section. The rest of the file may then also write to
+    /// what the version has only created, and add to a schema to which the version has only added.
     Annotated,
 }
 
@@ -60,8 +60,9 @@ pub(super) struct Version {
     made: Vec<Made>,
     /// The names in the definition of each routine and view that this version has created.
     bodies: BTreeMap<String, BTreeSet<String>>,
-    /// The first statement that has changed each table or other object. The key is `None` for an unknown object.
-    first_changes: BTreeMap<Option<String>, usize>,
+    /// The first statement that has changed each table or other object, which is `None` if it is unknown. The flag
+    /// tells the creation of the object or of a part from its other changes.
+    first_changes: BTreeMap<(Option<String>, bool), usize>,
     /// Whether a statement may have removed or altered a part of the schema.
     has_altered_schema: bool,
     /// The heading that applies to the current statement, and the number of the first statement after it.
@@ -147,8 +148,7 @@ impl Version {
             let is_excused =
                 drops_older_column || (is_conditional && !matches!(change.action, Action::Drop));
             let is_reversal = self.check_reversal(change, is_excused)?;
-            let adds = matches!(change.action, Action::Create(_) | Action::Insert(_));
-            self.note_subject(subject_of(change), !adds)?;
+            self.note_subject(subject_of(change), Some(&change.action))?;
             if statement.changes_schema() || matches!(change.object.kind, Kind::Implicit(_)) {
                 self.note_schema_change(
                     matches!(&change.action, Action::Create(new) if !new.replaces),
@@ -168,7 +168,7 @@ impl Version {
 
     /// Records that the current statement may change anything. Fails after a heading.
     fn note_unknown_change(&mut self) -> Result<(), String> {
-        self.note_subject(None, true)?;
+        self.note_subject(None, None)?;
         self.note_schema_change(false)
     }
 
@@ -217,20 +217,27 @@ impl Version {
         })
     }
 
-    /// Records that the current statement changes an object, which is `None` if it is unknown. Fails if the change
-    /// `may_revert` one that precedes a bare heading.
-    fn note_subject(&mut self, subject: Option<&String>, may_revert: bool) -> Result<(), String> {
-        if may_revert && let Some((Heading::Bare, heading)) = self.heading {
-            let mut earlier = self
-                .first_changes
-                .iter()
-                .filter(|(_, step)| **step < heading);
-            if earlier.any(|(other, _)| other.as_ref().zip(subject).is_none_or(|(a, b)| a == b)) {
+    /// Records that the current statement changes an object, which is `None` if it is unknown, as is the `action`
+    /// then. Fails if the change may revert one that precedes a heading.
+    fn note_subject(
+        &mut self,
+        subject: Option<&String>,
+        action: Option<&Action>,
+    ) -> Result<(), String> {
+        let creates = matches!(action, Some(Action::Create(_)));
+        let adds = creates || matches!(action, Some(Action::Insert(_)));
+        if !adds && let Some((heading, start)) = self.heading {
+            let may_revert = |((other, has_created), step): (&(Option<String>, bool), &usize)| {
+                *step < start
+                    && (heading == Heading::Bare || !has_created)
+                    && other.as_ref().zip(subject).is_none_or(|(a, b)| a == b)
+            };
+            if self.first_changes.iter().any(may_revert) {
                 return Err(FOLLOWS_HEADING.to_owned());
             }
         }
         self.first_changes
-            .entry(subject.cloned())
+            .entry((subject.cloned(), creates))
             .or_insert(self.step);
         Ok(())
     }
