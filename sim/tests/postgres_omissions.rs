@@ -211,6 +211,19 @@ fn a_function_whose_field_changes_its_type_does_not_pass() {
     assert_unsupported(&[twice, MIGRATION], "42804");
 }
 
+/// A connection that has called the function before the check still has the old type.
+#[test]
+fn a_function_that_runs_only_after_the_change_of_its_field_does_not_pass() {
+    for script in [
+        "ALTER TABLE job ALTER n TYPE bigint|SELECT first_n()",
+        "BEGIN|ALTER TABLE job ALTER n TYPE bigint|SELECT n_of(job) FROM job|COMMIT",
+    ] {
+        let found = check(&[script]);
+        assert!(found.verdict.to_string().contains("42804"), "{found}");
+    }
+    assert_holds(&["ALTER TABLE job ALTER m TYPE bigint|SELECT first_n()"]);
+}
+
 #[test]
 fn a_function_that_is_replaced_together_with_the_type_passes() {
     const RETYPE: &str = "ALTER TABLE job ALTER n TYPE bigint";

@@ -668,6 +668,7 @@ impl Configure for Postgres {
         self.store.observations.set_loading(is_loading);
         self.store.differences.set_loading(is_loading);
         self.store.setup_oids = self.store.catalog_unrecorded().assigned_oids();
+        self.store.setup_schema = Rc::clone(self.store.catalog_unrecorded().view(None).0);
     }
 
     fn roles(&self) -> Vec<String> {

@@ -10,6 +10,7 @@
 //!
 //! A connection of a pool may also have run the statement before the check began. A search in which a
 //! field has had two types therefore cannot pass on the simulator, even if no session has seen both.
+//! The type that its column had after the setup counts too, if the function has not been replaced since.
 //!
 //! Replacing the function discards its cached statements. That is no remedy if the function queries the row
 //! itself, because a call that waits there for the migration goes on with the old statements.
@@ -21,11 +22,13 @@ use rowlock_engine::discovery;
 use rowlock_engine::omission::Restriction;
 use rowlock_engine::world::Digest;
 use rowlock_model::DbError;
+use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::{VariableKind, Variables};
 use rustc_hash::FxHashMap;
 
+use super::table_locks::analysis_locks;
 use super::{CacheKey, Exec, Stop};
 use crate::session::statement::Planned;
 use crate::storage::catalog::Schema;
@@ -50,6 +53,9 @@ pub(crate) struct FieldUse {
     ty: u128,
     /// Whether the row comes from the caller, as `NEW` and an argument do, and not from a query of the function.
     is_given: bool,
+    /// Whether the field can come from a column whose type has changed since the setup, without that having
+    /// invalidated the statement.
+    is_retyped: bool,
 }
 
 /// The types that record fields have had in any session. They are not part of the state, so undo
@@ -80,25 +86,56 @@ pub(super) fn hash(value: &impl Hash) -> u128 {
     digest.finish128()
 }
 
-/// Returns the record fields that a statement reads, if sessions cache it.
+/// Returns the tables in which the column `name` has the type `ty`, but had another in the schema of the `setup`.
+fn retyped_tables<'s>(
+    name: &str,
+    ty: Type,
+    schema: &'s Schema,
+    setup: &Schema,
+) -> impl Iterator<Item = &'s Table> {
+    let tables = schema.tables.values().map(|table| &**table);
+    tables.filter(move |table| {
+        let old = setup.tables.get(&table.id);
+        let old = old.into_iter().flat_map(|old| &old.columns);
+        old.zip(&table.columns)
+            .any(|(old, new)| *new.name == *name && new.declared.ty == ty && old.declared.ty != ty)
+    })
+}
+
+/// Returns the record fields that a statement reads, if sessions cache it. `setup` is the schema after the setup.
 pub(super) fn field_uses(
     planned: &Planned,
     variables: &Variables,
     schema: &Schema,
+    setup: &Schema,
 ) -> Vec<FieldUse> {
     let mut uses = Vec::new();
     let Some(statement) = &planned.cache_key else {
         return uses;
     };
     for variable in &variables.list {
+        let is_given = matches!(variable.kind, VariableKind::Value(..))
+            || matches!(&*variable.name, "new" | "old");
+        // A query can take a field from any table, whereas a given row has the columns of its own.
+        let can_be_source = |table: &Table| match &variable.kind {
+            VariableKind::Row { fields, .. } if is_given => fields
+                .iter()
+                .all(|(field, ..)| table.columns.iter().any(|it| *it.name == **field)),
+            _ => true,
+        };
+        let invalidates = |table: &Table| {
+            let mut locks = analysis_locks(&planned.plan).iter();
+            locks.any(|lock| lock.table.id == table.id)
+        };
         let mut add = |field: &str, ty: Type| {
             let name = format!("{}.{field}", variable.name);
             uses.push(FieldUse {
                 key: hash(&(&name, statement, planned.definitions(schema))),
                 ty: hash(&ty),
                 name,
-                is_given: matches!(variable.kind, VariableKind::Value(..))
-                    || matches!(&*variable.name, "new" | "old"),
+                is_given,
+                is_retyped: retyped_tables(field, ty, schema, setup)
+                    .any(|table| can_be_source(table) && !invalidates(table)),
             });
         };
         match &variable.kind {
@@ -153,6 +190,10 @@ impl Exec<'_> {
             return Ok(());
         }
         for field in &planned.field_uses {
+            let original = self.store.setup_schema.routines.get(&routine.id);
+            if field.is_retyped && original.is_some_and(|it| it.revision == routine.revision) {
+                self.store.differences.record_omission(EARLIER_CALLS);
+            }
             let version = field.is_given.then_some((routine.id.0, routine.revision));
             let key = hash(&(field.key, version, copy));
             if self.store.tracks_only_observed && !self.store.field_types.has_changed {

@@ -103,6 +103,8 @@ pub struct Store {
     pub(crate) tracks_table_names: bool,
     /// The number of OIDs that the setup has assigned.
     pub(crate) setup_oids: u32,
+    /// The schema as the setup has left it.
+    pub(crate) setup_schema: Rc<Schema>,
     /// Whether any session had a timeout configured at the end of a statement.
     pub(crate) has_timers: bool,
     /// Whether the clock advances automatically without limit.
@@ -214,6 +216,7 @@ impl Store {
             declared_types: SeenFieldTypes::default(),
             tracks_table_names: false,
             setup_oids: 0,
+            setup_schema: Rc::default(),
             has_timers: false,
             is_clock_unbounded: false,
             has_key_gaps: false,

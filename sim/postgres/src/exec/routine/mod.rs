@@ -551,7 +551,8 @@ impl Exec<'_> {
         let mut planned =
             plan_function_statement(&key.text, &self.schema, &key.types, &key.variables, values)?;
         planned.cache_key = key.owner.map(|id| format!("{} {}", id.0, key.text));
-        planned.field_uses = field_uses(&planned, &key.variables, &self.schema);
+        let setup = &self.store.setup_schema;
+        planned.field_uses = field_uses(&planned, &key.variables, &self.schema, setup);
         let planned = Rc::new(planned);
         self.store
             .cache_function_plan(key.clone(), Rc::clone(&planned));
