@@ -79,6 +79,9 @@ pub enum LeftoverKind {
     /// Some step of a program was seen only in forks of a process that had already started. A program that
     /// notices the fork, for example by its real process ID, may behave differently after a real start.
     OnlyCopies,
+    /// A statement has met a known difference between the simulator and the server, so the server has runs
+    /// that the search lacks. The command reports `no violation` in place of `holds`.
+    Unsimulated,
 }
 
 /// The part of a result that states a leftover.
@@ -110,7 +113,8 @@ impl LeftoverKind {
             | LeftoverKind::Assumed
             | LeftoverKind::Pauses
             | LeftoverKind::UnnoticedLoss
-            | LeftoverKind::OnlyCopies => StatedIn::Scope,
+            | LeftoverKind::OnlyCopies
+            | LeftoverKind::Unsimulated => StatedIn::Scope,
         }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::inconclusive::IncompleteReason;
+use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::note::Note;
 use rowlock_reports::Remark;
 use rowlock_reports::check::{CaseReport, Problem, ProblemKind};
@@ -287,7 +288,7 @@ impl<'a> Checker<'a> {
                 {
                     notes.extend(withhold_pass(&mut exploration));
                 }
-                limit_to_seeds(&mut exploration);
+                limit_to_tried_runs(&mut exploration);
                 remember_secrets(selected, &exploration);
                 result.accepted = self.config.take_accepted(selected.case, &mut exploration);
                 result.found = exploration.verdict.to_string();
@@ -450,13 +451,21 @@ fn withhold_pass(found: &mut Exploration) -> Option<Note> {
     advice
 }
 
-/// Changes the verdict of a search from `holds` to `no violation` if the seed has changed a choice of a
-/// program, because the few seeds that were tried need not lead to all of its choices. Any violations are kept.
-fn limit_to_seeds(found: &mut Exploration) {
-    if found.scope.seeds > Some(1) && found.verdict_without_violations() == Verdict::Holds {
+/// Changes the verdict of a search from `holds` to `no violation` if production has runs that it could not try. That is so
+/// if the seed has changed a choice of a program, because the few seeds that were tried need not lead to all of its
+/// choices, and if the server can behave in a way that is not simulated. Any violations are kept.
+fn limit_to_tried_runs(found: &mut Exploration) {
+    let mut leftovers = found.leftovers.iter();
+    let headline = if found.scope.seeds > Some(1) {
+        "no violation with the random choices that were tried"
+    } else if leftovers.any(|it| it.kind == LeftoverKind::Unsimulated) {
+        "no violation, but a real server has runs that were not tried"
+    } else {
+        return;
+    };
+    if found.verdict_without_violations() == Verdict::Holds {
         let violations = found.take_violations();
-        let headline = "no violation with the random choices that were tried".to_owned();
-        found.verdict = Verdict::Incomplete(IncompleteReason::NoViolation(headline));
+        found.verdict = Verdict::Incomplete(IncompleteReason::NoViolation(headline.to_owned()));
         found.add_violations(violations);
     }
 }
@@ -593,7 +602,7 @@ mod tests {
         for (seeds, holds) in [(None, true), (Some(1), true), (Some(2), false)] {
             let mut found = Exploration::new(Verdict::Holds, Scope::default());
             found.scope.seeds = seeds;
-            limit_to_seeds(&mut found);
+            limit_to_tried_runs(&mut found);
             assert_eq!(found.verdict == Verdict::Holds, holds);
             assert_eq!(found.verdict.is_clean_sample(), !holds);
         }

@@ -12,7 +12,6 @@
 use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
-use rowlock_model::Dialect;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, NoteKind};
@@ -237,13 +236,17 @@ impl ActiveExploration {
         Ok(())
     }
 
-    /// Returns the leftover for the known differences from MySQL or MariaDB that any search has met, unless
-    /// the mode accepts them. Each is a plan or a decision of the server that the simulator cannot try.
+    /// Returns the leftover for the known differences from the server that any search has met, unless the user
+    /// has chosen a mode that accepts them. Each is a plan or a decision of the server that the simulator cannot try.
     fn unsimulated_behavior(&self) -> Option<Leftover> {
-        let is_innodb = matches!(self.global.db.dialect(), Dialect::MySql | Dialect::MariaDb);
         let notes = self.difference_notes();
-        if !is_innodb || self.plan_mode != PlanMode::All || notes.is_empty() {
+        if notes.is_empty() {
             return None;
+        }
+        if self.plan_mode != PlanMode::All {
+            let is_default = self.plan_mode == PlanMode::default_for(self.global.db.dialect());
+            let clause = "a known difference from the server not explored";
+            return is_default.then(|| Leftover::new(LeftoverKind::Unsimulated, clause));
         }
         let reason = "a real server can run a statement in a way that the simulator has not tried";
         let hint = "to accept that risk, pass `--plans warn` or set `plans = \"warn\"`";
