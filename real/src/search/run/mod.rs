@@ -3,6 +3,7 @@
 
 mod footprint;
 mod path;
+mod punctuality;
 #[cfg(test)]
 pub(super) mod tests;
 mod turns;
@@ -24,6 +25,7 @@ use rowlock_scenarios::Case;
 
 pub(crate) use self::footprint::{Footprint, Object, Pattern};
 pub(crate) use self::path::{EnabledMoves, Move, Order, Path, Step, possible_work};
+pub(crate) use self::punctuality::{Moment, RESOLUTION, Stall, Timeline};
 pub(crate) use self::turns::{Turn, all_orders, distinct_orders, turn_names};
 use super::options::SearchOptions;
 use crate::activity::{Activity, Errors};
@@ -241,6 +243,9 @@ pub(crate) enum Prefix<'a> {
     /// Like `Exact`, but the process that has had this stall seems to start later by as much instead. Any
     /// deadline that it has written before the stall thus keeps its distance from the other clocks.
     WithoutStall(&'a [(usize, Move)], Stall),
+    /// The programs on SQLite start at these times, and the run is [punctual](punctuality). The prefix only
+    /// decides among the processes that are due.
+    Punctual(&'a [(usize, Move)], &'a [Duration]),
     /// Like `Exact`, but no property is checked, so the run goes on to its end.
     Unchecked(&'a [(usize, Move)]),
 }
@@ -252,6 +257,7 @@ impl<'a> Prefix<'a> {
             | Prefix::BeforeRewriting(moves)
             | Prefix::Saved(moves, _)
             | Prefix::WithoutStall(moves, _)
+            | Prefix::Punctual(moves, _)
             | Prefix::Unchecked(moves) => moves,
         }
     }
@@ -269,13 +275,6 @@ pub(crate) enum Completion {
     /// Not while the workers were followed. The text says what was missing. That is no violation,
     /// because a later poll or a restarted worker might still do the work.
     Unfinished(String),
-}
-
-/// The time that has passed for other programs on SQLite while one process could have run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stall {
-    pub(crate) process: usize,
-    pub(crate) length: Duration,
 }
 
 /// Identifies a changed row in all runs that take the same course.
@@ -300,7 +299,9 @@ pub(crate) struct RunRecord {
     pub(crate) has_repetition: bool,
     /// The stalls of the programs on SQLite that may have held a lease.
     pub(crate) stalls: Vec<Stall>,
-    /// The one of those stalls without which the violations of the run do not occur. The search fills it in.
+    /// The state before each step of programs on SQLite.
+    pub(crate) moments: Vec<Moment>,
+    /// A stall without which the violations of the run have not occurred. The search fills it in.
     pub(crate) needed_stall: Option<Stall>,
     /// The rows that programs on SQLite have changed, in order.
     pub(crate) changed_rows: Vec<RowName>,

@@ -21,7 +21,8 @@ use crate::halt::Halt;
 use crate::proxy::execution::Execution;
 use crate::proxy::process::{Member, Phase};
 use crate::search::run::{
-    Breach, EnabledMoves, Footprint, Move, Prefix, RunPlan, RunRecord, Step, possible_work,
+    Breach, EnabledMoves, Footprint, Move, Prefix, RunPlan, RunRecord, Step, Timeline,
+    possible_work,
 };
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
@@ -215,6 +216,10 @@ pub(super) fn follow(
         let mut scheduler = file.scheduled.scheduler();
         scheduler.give_head_start(stall.process, stall.length);
     }
+    let mut punctual = match plan.prefix {
+        Prefix::Punctual(wanted, starts) => Some((Timeline::new(starts), wanted.to_vec())),
+        _ => None,
+    };
     checks.is_suspended = matches!(plan.prefix, Prefix::Unchecked(_));
     run.start_processes(case)?;
     run.take_step(None);
@@ -272,6 +277,7 @@ pub(super) fn follow(
             }
             continue;
         };
+        let moment = run.moment(possible_work(&current));
         let is_possible = |choice: &(usize, Move)| {
             possible_work(&current).contains(choice) || current[choice.0].faults.contains(&choice.1)
         };
@@ -293,10 +299,13 @@ pub(super) fn follow(
             }
             _ => None,
         };
+        let due = punctual.as_mut().zip(moment.as_ref());
+        let due = due.and_then(|((time, wanted), moment)| time.choose(moment, wanted, is_possible));
+        record.moments.extend(moment);
         let earlier_prefix = prefix;
         let choice;
-        (choice, prefix) = match (gained, prefix) {
-            (Some(gained), _) => (gained, prefix),
+        (choice, prefix) = match (gained.or(due), prefix) {
+            (Some(forced), _) => (forced, prefix),
             (_, [first, ..]) if lacks_added_statements && is_added(first) => (*first, prefix),
             (_, [first, rest @ ..]) if is_possible(first) => (*first, rest),
             _ => (default, &[][..]),

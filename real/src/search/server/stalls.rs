@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::Value;
-use rowlock_model::program::TIME_GRID;
 use rowlock_program::Instance;
 use rowlock_program::driver::Driven;
 
@@ -18,10 +17,7 @@ use crate::halt::Halt;
 use crate::proxy::execution::{Execution, Observation};
 use crate::proxy::listener::Listener;
 use crate::proxy::sqlite::{FileStep, TableChange};
-use crate::search::run::{RowName, Stall};
-
-/// Times that differ by no more than this count as equal, since even reading a clock advances it.
-const RESOLUTION: Duration = Duration::from_micros(TIME_GRID.unsigned_abs());
+use crate::search::run::{Moment, Order, RESOLUTION, RowName, Stall};
 
 /// Recognizes that a worker which may hold a lease has been stalled for a whole sleep of another.
 ///
@@ -44,6 +40,8 @@ pub(super) struct Stalls {
     file_writers: BTreeSet<usize>,
     /// Maps each stalled process to the total length of its stalls, and to the time at which the last has ended.
     lengths: BTreeMap<usize, (Duration, Duration)>,
+    /// Maps each process to the total length of its sleeps.
+    slept: BTreeMap<usize, Duration>,
     /// The table and the first value of each inserted row.
     inserted: Vec<(Arc<str>, Value)>,
     pub(super) changed_rows: Vec<RowName>,
@@ -62,6 +60,7 @@ impl Listener for Stalls {
             self.add_commit(step.process);
         }
         if !step.slept.is_zero() {
+            *self.slept.entry(step.process).or_default() += step.slept;
             self.writers_at_sleep
                 .insert(step.process, self.writers.clone());
         }
@@ -129,6 +128,14 @@ impl Stalls {
 }
 
 impl Execution<'_> {
+    /// Returns the current moment, at which this `work` is possible, if the run is on SQLite.
+    pub(super) fn moment(&mut self, work: Order) -> Option<Moment> {
+        let stalls = self.listeners.get_mut::<Stalls>()?;
+        let slept = |process| stalls.slept.get(&process).copied().unwrap_or_default();
+        let slept = (0..self.members.len()).map(slept).collect();
+        Some(Moment { slept, work })
+    }
+
     /// [Resumes](Self::proceed) a thread of the process `mover`, and records the stalls that its step causes.
     ///
     /// Time passes for the others only at a step that they or a property can notice. The search varies
@@ -151,7 +158,10 @@ impl Execution<'_> {
         let mut observations = self.observations.iter();
         let is_observed =
             observations.any(|it| matches!(it, Observation::Emitted(..) | Observation::Failed(..)));
-        let now = scheduler.time().max(start * u32::from(is_observed));
+        let mut now = scheduler.time();
+        if is_observed {
+            now = now.max(start);
+        }
         for (process, due) in due.into_iter().enumerate() {
             if let Some(due) = due.filter(|_| process != mover) {
                 // If the mover has skipped polls in this step, then so can another process that polls.

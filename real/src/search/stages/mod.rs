@@ -55,6 +55,7 @@ use self::locate::locate;
 use self::reproduce::{is_artifact, reproduce};
 pub(super) use self::results::StageResults;
 pub(crate) use self::serial::{SerialRuns, find_serial_failures, run_serial_orders};
+use super::options::Orders;
 use super::run::{Prefix, Processes, Runner, optional};
 use crate::halt::{Halt, ProxyError};
 
@@ -94,11 +95,18 @@ fn run_stages(runner: &mut dyn Runner, results: &mut StageResults<'_>) -> Result
                 last = locate_findings(runner, results, None)?;
             }
             if let Some(last) = last {
-                let continues =
-                    options.case.has_contract() && results.search.parts.abandon_row(&last.order);
+                let search = &mut results.search;
+                let needs_stall = last.needed_delay.is_some();
+                // A stall belongs to the row of delays, so the current row still needs its result.
+                let continues = if needs_stall {
+                    options.orders == Orders::All
+                } else {
+                    options.case.has_contract() && search.parts.abandon_row(&last.order)
+                };
+                search.stall_filter.has_reported |= needs_stall;
                 // Only one violation is shown, and one without a fault matters most.
-                let has_fault = last.needed_delay.is_some()
-                    || last.order.iter().any(|(_, chosen)| chosen.is_fault());
+                let has_fault =
+                    needs_stall || last.order.iter().any(|(_, chosen)| chosen.is_fault());
                 let violation = match results.failed_row.take().filter(|_| has_fault) {
                     Some(earlier) => earlier,
                     None => explain_last(runner, results, last)?,

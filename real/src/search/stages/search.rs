@@ -73,7 +73,7 @@ pub(crate) struct Search<'a> {
     pub(super) pauses: PausedRuns,
     pub(super) unfolding: Unfolding,
     pub(super) parts: FaultParts,
-    stall_filter: StallFilter,
+    pub(super) stall_filter: StallFilter,
     /// With [`Orders::Promising`], the beginnings of the orders that have yet to be run.
     promising: VecDeque<Order>,
     /// The number of preemption bounds in [`BOUNDS`] for which all orders have been covered.

@@ -73,6 +73,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial("a_delay_is_no_race", a_delay_is_no_race),
         trial("a_stall_is_a_delay", a_stall_is_a_delay),
         trial(
+            "a_stall_is_a_delay_if_the_rival_counts_its_polls",
+            a_stall_is_a_delay_if_the_rival_counts_its_polls,
+        ),
+        trial(
             "a_file_ages_with_the_virtual_clock",
             a_file_ages_with_the_virtual_clock,
         ),
@@ -397,6 +401,26 @@ fn a_stall_is_a_delay() {
     let late = format!("sleep 10000 | {racy}");
     let keys = format!("{NEVER_TWICE}\nbounds = {{ delays = 0 }}");
     expect("DELETE", &keys, &[&racy, &late], TWICE);
+}
+
+fn a_stall_is_a_delay_if_the_rival_counts_its_polls() {
+    let holder = |work: &str| format!("UPDATE t SET n = 1 | {work} | UPDATE t SET n = 0");
+    let is_held = "if SELECT 1 FROM t WHERE n = 1";
+    let rival = format!("{is_held} | sleep 5000 | {is_held} | report takeover");
+    let keys = "never = [{ name = 'takeover', report = 'takeover' }]";
+    let punctual = format!("{keys}\nbounds = {{ delays = 0 }}");
+    let (quick, slow) = (holder("SELECT 1"), holder("sleep 6000"));
+    let delay = "a delay, in which p0 stands still for 5";
+    expect("DELETE", keys, &[&quick, &rival], &["Violated", delay]);
+    let remedy = ["Incomplete", delay, "--faults"];
+    expect("DELETE", &punctual, &[&quick, &rival], &remedy);
+    expect("DELETE", &punctual, &[&slow, &rival], &["Violated"]);
+    // A double claim needs no delay, whatever its workers do before and after it.
+    let keys = "never = [{ name = 'once', report = 'done', at_most = 1 }]\nbounds = { delays = 0 }";
+    let racy = format!("{CLAIM} | sleep 1000 | report done | sleep 5000 | SELECT n FROM t");
+    let late = format!("SELECT n FROM u | sleep 7000 | {racy}");
+    expect("DELETE", keys, &[&*racy; 2], &["Violated"]);
+    expect("DELETE", keys, &[&racy, &late], &["Violated"]);
 }
 
 fn each_copy_of_a_program_can_be_the_first(journal: &str) {
