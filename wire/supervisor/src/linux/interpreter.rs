@@ -12,15 +12,22 @@ use nix::unistd::Pid;
 use super::memory::Memory;
 use super::runtimes::exported_address;
 
-/// The start of `_PyRuntime` since Python 3.13, which begins with the offsets of its fields for debuggers.
-const DEBUG_COOKIE: [u8; 8] = *b"xdebugpy";
-
-/// The position of `runtime_state.finalizing` among those offsets.
+/// The position of `runtime_state.finalizing` among the offsets for debuggers, with which `_PyRuntime` begins.
 const FINALIZING_OFFSET_AT: u64 = 32;
 
-/// The offset of `finalizing` in `_PyRuntime` of Python 3.11, 3.8 and 3.7 and their successors up to 3.12.
+/// The offset of `finalizing` in `_PyRuntime` of Python 3.8 to 3.10, and of 3.7, which do not export their version.
 /// Each comes with a symbol that no earlier version exports.
-const OLD_OFFSETS: [(&str, u64); 3] = [("Py_Version", 24), ("Py_RunMain", 16), ("_PyRuntime", 8)];
+const OLD_OFFSETS: [(&str, u64); 2] = [("Py_RunMain", 16), ("_PyRuntime", 8)];
+
+/// Returns the offset of `finalizing` in `_PyRuntime`, given the value of `Py_Version` and the word at
+/// [`FINALIZING_OFFSET_AT`]. Returns `None` for an unknown version, since any minor version may change the layout.
+fn finalizing_offset(version: u64, listed_offset: u64) -> Option<u64> {
+    match (version >> 24, version >> 16 & 0xff) {
+        (3, 11..=12) => Some(24),
+        (3, 13..=15) => Some(listed_offset),
+        _ => None,
+    }
+}
 
 /// Returns whether the executable of a process has a name such as `python3.12`.
 pub(super) fn is_python(process: Pid) -> bool {
@@ -52,9 +59,10 @@ impl FinalizingFlag {
                 return address_of("_Py_Finalizing");
             };
             let memory = Memory(process);
-            let offset = if memory.read(runtime) == Ok(DEBUG_COOKIE) {
+            let offset = if let Some(version) = address_of("Py_Version") {
                 let position = runtime.checked_add(FINALIZING_OFFSET_AT)?;
-                memory.read_word(position).ok()?
+                let listed_offset = memory.read_word(position).ok()?;
+                finalizing_offset(memory.read_word(version).ok()?, listed_offset)?
             } else {
                 let mut versions = OLD_OFFSETS.into_iter();
                 versions.find(|(symbol, _)| address_of(symbol).is_some())?.1
@@ -79,4 +87,16 @@ fn start_of_interpreter(line: &str) -> Option<(u64, &str)> {
     let start = u64::from_str_radix(line.split_once('-')?.0, 16).ok()?;
     let has_name = |name| name_starts_with(Path::new(path), name);
     (offset == 0 && (has_name("python") || has_name("libpython"))).then_some((start, path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_version_has_no_flag() {
+        let versions = [0x030c_04f0, 0x030f_00f0, 0x0310_00a1, 0x040c_00f0];
+        let offsets = versions.map(|version| finalizing_offset(version, 800));
+        assert_eq!(offsets, [Some(24), Some(800), None, None]);
+    }
 }
