@@ -4,11 +4,11 @@
 
 use std::sync::{PoisonError, RwLock};
 
-use rowlock_program::driver::patience::{Control, early_timers};
+use rowlock_program::driver::patience::{Control, LONGEST_WAIT, early_timers};
 use rowlock_scenarios::scenario::Body;
 
 use super::{Attempt, Case, CaseOutcome};
-use crate::Verdict;
+use crate::{Note, Verdict};
 
 /// A control affects all programs of this process, so it runs while no other case with services is searched.
 static SEARCHES: RwLock<()> = RwLock::new(());
@@ -33,11 +33,30 @@ pub(super) fn search_with_control<E>(
     let control = Control::begin();
     loop {
         let waited = control.waited();
-        let attempt = search()?;
-        // A wait can make a run on a server exceed its time limit. The next search does not repeat that wait.
-        if is_failure(&attempt) || control.waited() == waited {
+        let mut attempt = search()?;
+        if is_failure(&attempt) {
+            if control.has_given_up() {
+                note_silence(&mut attempt);
+            }
             return Ok(attempt);
         }
+        // A wait can make a run on a server exceed its time limit. The next search may not need that wait.
+        if control.waited() == waited {
+            return Ok(attempt);
+        }
+    }
+}
+
+/// Says that a failure assumes that a service never responds.
+fn note_silence(attempt: &mut Attempt) {
+    if let CaseOutcome::Done(found, notes) = &mut attempt.outcome {
+        let note = Note::assumption(format!(
+            "a service had not responded within {} seconds, so Rowlock fired the program's timers; if \
+             the program was waiting for a later response, use a stub that responds at once",
+            LONGEST_WAIT.as_secs()
+        ));
+        found.notes.push(note.clone());
+        notes.push(note);
     }
 }
 

@@ -89,6 +89,8 @@ pub struct Instance {
     /// returns it.
     activities: Vec<Activity>,
     last_traffic: Instant,
+    /// What the driver has last seen of the traffic with services.
+    pub(crate) conversation: crate::driver::patience::Conversation,
     /// The virtual time up to which timers fire without the caller asking for it. It is
     /// `SHORT_TIMERS` after the program's last input.
     short_timers_end: Duration,
@@ -251,6 +253,7 @@ impl Instance {
             availability: Availability::default(),
             activities: Vec::new(),
             last_traffic: Instant::now(),
+            conversation: Default::default(),
             short_timers_end: SHORT_TIMERS,
             has_short_timer: false,
             has_virtual_time: false,
@@ -393,9 +396,14 @@ impl Instance {
         self.supervisor()?.unanswered_for()
     }
 
-    /// Returns whether the idle program has a connection to a service, and could notice input on it.
+    /// Returns whether a service may owe the program bytes that the caller does not control.
     pub(crate) fn may_await_service(&self) -> bool {
-        self.supervisor().is_some_and(Supervisor::may_await_service) && self.has_peers()
+        self.has_peers() || self.relay.silent_services().next().is_some()
+    }
+
+    /// See [`Relay::probe_greetings`].
+    pub(crate) fn probe_greetings(&self) -> Vec<std::net::TcpStream> {
+        self.relay.probe_greetings()
     }
 
     /// Returns the real time of the program's latest input or traffic.

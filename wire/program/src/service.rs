@@ -169,6 +169,19 @@ impl Relay {
         !self.unscheduled.is_empty() || self.incoming.values().any(|c| c.silent_since.is_some())
     }
 
+    /// Returns the service of each connection on which neither side has sent anything.
+    pub(crate) fn silent_services(&self) -> impl Iterator<Item = &Service> {
+        let silent = self.incoming.values().filter(|c| c.bytes.is_empty());
+        silent.map(|incoming| &*incoming.service)
+    }
+
+    /// Returns a new, nonblocking connection to each service whose greeting the program may still be waiting for.
+    /// The relay itself waits only for [`GREETING_DELAY`], so a later greeting never reaches the program.
+    pub(crate) fn probe_greetings(&self) -> Vec<TcpStream> {
+        let probes = self.silent_services().filter_map(|it| it.connect().ok());
+        Vec::from_iter(probes.filter(|probe| probe.set_nonblocking(true).is_ok()))
+    }
+
     /// Adds the new connections to `sockets`. Returns whether there were any.
     pub(crate) fn accept(&mut self, sockets: &mut Sockets) -> io::Result<bool> {
         let known = self.incoming.len();

@@ -343,6 +343,21 @@ pub struct Usage {
     pub has_child_event: bool,
 }
 
+/// The traffic so far on a program's TCP connection to a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceTraffic {
+    /// The inode of the socket, which tells it from an earlier connection.
+    pub socket: u64,
+    /// The number of bytes that have reached the service.
+    pub sent: u64,
+    /// The number of bytes that have come from the service.
+    pub received: u64,
+    /// Whether the program has sent data last.
+    pub is_unanswered: bool,
+    /// The real time since either side has sent data, or else since the connection was made.
+    pub silence: std::time::Duration,
+}
+
 /// Who has closed a program's socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Closer {

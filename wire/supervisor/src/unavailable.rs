@@ -245,7 +245,7 @@ impl Supervisor {
         match self.0 {}
     }
 
-    pub fn may_await_service(&self) -> bool {
+    pub fn awaited_services(&self) -> Vec<Option<crate::ServiceTraffic>> {
         match self.0 {}
     }
 

@@ -11,6 +11,7 @@ use rowlock_model::blame::Blame;
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_oracle::{KnownTurn, Participant, Table};
 use rowlock_program::Scanning;
+use rowlock_program::driver::patience::early_timers;
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_real::search::{Layouts, ProbedTurn, ServerProfile, TimeSlice};
 use rowlock_reports::blame::has_check;
@@ -474,6 +475,7 @@ impl RaceAttempt<'_> {
             deadline: self.assignment.deadline,
         };
         let start = Instant::now();
+        let earlier_timers = early_timers();
         let (found, notes) = match backend.search(&options)?.outcome {
             CaseOutcome::Done(found, notes) => (found, notes),
             CaseOutcome::Unsupported(problem)
@@ -481,6 +483,13 @@ impl RaceAttempt<'_> {
             | CaseOutcome::Internal(problem) => return Ok(Err(backend.reason(&problem))),
         };
         let elapsed = start.elapsed();
+        // The count includes the races on other threads, so it errs toward an inconclusive result.
+        if early_timers() != earlier_timers && reported(spec, &found).next().is_some() {
+            let reason = "Rowlock has fired a timer of the application while a service could still \
+                          have responded in time, so a finding might be due to that service alone. \
+                          Use a stub that responds at once, or turn off that service for the scan";
+            return Ok(Err(Reason::Other(reason.to_owned())));
+        }
         let is_doubtful =
             |violation: &Violation| may_lack_lock(&violation.schedule.events, &spec.state);
         if spec.swaps_generated_values() && found.violations().any(is_doubtful) {

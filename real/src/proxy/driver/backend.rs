@@ -192,6 +192,7 @@ impl Backend for Step<'_> {
     }
 
     fn keep_waiting(&mut self) -> Result<(), Halt> {
+        self.busy_since = Instant::now();
         check_interrupt(self.interrupt)
     }
 

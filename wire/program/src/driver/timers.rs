@@ -199,11 +199,15 @@ pub fn sleep<B: Backend>(
                 }
             }
         }
+        if let Some(real_start) = real_start {
+            patience::before_timer(backend, start..start + expiry, real_start)?;
+            // A program may drop the timer of an idle connection that a service has closed in the meantime.
+            if backend.program().clock().next_timer != clock.next_timer {
+                continue;
+            }
+        }
         sleep.length = expiry;
         sleep.has_late_timer |= expiry > due + JUMPS[0];
-        if let Some(real_start) = real_start {
-            patience::before_timer(backend, due.saturating_sub(slept), expiry, real_start)?;
-        }
         backend.before_timer(expiry)?;
         if expiry > due {
             backend.program().set_elapsed(start + expiry);

@@ -114,6 +114,7 @@ impl<F: FnMut(&mut Run) -> Result<bool, Stop>> Backend for Drive<'_, F> {
 
     fn keep_waiting(&mut self) -> Result<(), Stop> {
         self.start = Instant::now();
+        self.busy_since = now();
         self.limits.check()
     }
 

@@ -458,11 +458,14 @@ impl Supervisor {
         lock(&self.state).holds_file_lock()
     }
 
-    /// Returns whether the idle program has a connection to a service, and a thread that may be waiting for
-    /// input. A thread in a plain sleep is not.
-    pub fn may_await_service(&self) -> bool {
+    /// Returns an entry for each connection on which the idle program may be waiting for a service. It is `None` if
+    /// the traffic cannot be seen, as on a Unix socket. A program whose threads are all in plain sleeps waits for none.
+    pub fn awaited_services(&self) -> Vec<Option<crate::ServiceTraffic>> {
         let mut state = lock(&self.state);
-        state.peer_sockets.has_open() && !state.threads.values().all(Thread::is_in_virtual_sleep)
+        if state.threads.values().all(Thread::is_in_virtual_sleep) {
+            return Vec::new();
+        }
+        state.peer_sockets.traffic()
     }
 
     /// Returns the number of the program's ptrace stops and exits so far. It grows whenever a timed wait ends.

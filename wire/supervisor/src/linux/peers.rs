@@ -5,16 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::unistd::Pid;
 
 use super::tracer::descriptor_link;
-use crate::sys;
+use crate::{ServiceTraffic, sys};
 
 /// The state of a connection that neither side has closed.
 const TCP_ESTABLISHED: u8 = 1;
+
+/// The states `TCP_CLOSE`, `TCP_CLOSE_WAIT` and `TCP_LAST_ACK`, in which the service can send nothing more.
+const TCP_ENDED: [u8; 3] = [7, 8, 9];
 
 /// The sockets that each process of a program has connected to services. Some may have been closed since.
 ///
@@ -54,19 +58,27 @@ impl PeerSockets {
         open
     }
 
-    pub(super) fn has_open(&mut self) -> bool {
-        !self.open_descriptors().is_empty()
+    /// Returns the traffic on each connection that its service has not ended, or `None` where it cannot be seen.
+    pub(super) fn traffic(&mut self) -> Vec<Option<ServiceTraffic>> {
+        let open = self.open_descriptors().into_iter().map(tcp_status);
+        open.filter(|status| status.is_none_or(|(state, _)| !TCP_ENDED.contains(&state)))
+            .map(|status| Some(status?.1))
+            .collect()
     }
 
     /// Returns the real time since the program has last sent data on a TCP connection on which the service
     /// has sent none since.
     pub(super) fn unanswered_for(&mut self) -> Option<Duration> {
         let open = self.open_descriptors().into_iter();
-        open.filter_map(unanswered_for).min()
+        open.filter_map(tcp_status)
+            .filter(|(state, traffic)| *state == TCP_ESTABLISHED && traffic.is_unanswered)
+            .map(|(_, traffic)| traffic.silence)
+            .min()
     }
 }
 
-fn unanswered_for((process, descriptor): (Pid, i32)) -> Option<Duration> {
+/// Returns the state and the traffic of a TCP socket.
+fn tcp_status((process, descriptor): (Pid, i32)) -> Option<(u8, ServiceTraffic)> {
     let socket = sys::copy_descriptor(process, descriptor).ok()?;
     let info = sys::tcp_info(&socket).ok()?;
     let traffic = Traffic {
@@ -75,8 +87,17 @@ fn unanswered_for((process, descriptor): (Pid, i32)) -> Option<Duration> {
         segments_received: info[38],
         segments_sent: info[39],
     };
-    (info[0].to_ne_bytes()[0] == TCP_ESTABLISHED && traffic.is_unanswered())
-        .then(|| Duration::from_millis(traffic.sent_ms_ago.into()))
+    let count = |at: usize| u64::from(info[at]) | u64::from(info[at + 1]) << 32;
+    let silence_ms = traffic.sent_ms_ago.min(traffic.received_ms_ago);
+    let traffic = ServiceTraffic {
+        socket: fs::File::from(socket).metadata().ok()?.ino(),
+        // The kernel counts the opening of the connection as one byte.
+        sent: count(30).saturating_sub(1),
+        received: count(32),
+        is_unanswered: traffic.is_unanswered(),
+        silence: Duration::from_millis(silence_ms.into()),
+    };
+    Some((info[0].to_ne_bytes()[0], traffic))
 }
 
 /// The data that has been sent and received on a connection.
@@ -124,6 +145,12 @@ mod tests {
             service.write_all(b"!").unwrap();
             client.read_exact(&mut [0]).unwrap();
             assert_eq!(sockets.unanswered_for(), None);
+        }
+        if let [Some(traffic)] = sockets.traffic()[..] {
+            assert_eq!((traffic.sent, traffic.received), (2, 2));
+            drop(service);
+            assert_eq!(client.read(&mut [0]).unwrap(), 0);
+            assert_eq!(sockets.traffic(), []);
         }
         let moved = client.try_clone().unwrap();
         drop(client);
