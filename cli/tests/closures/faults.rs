@@ -65,15 +65,17 @@ fn a_lock_on_a_connection_that_goes_out_of_scope_is_neither_a_leak_nor_a_pass() 
     }
 }
 
+/// Takes an advisory lock, and leaves its connection open.
+pub(crate) async fn leak_a_lock(db: rowlock::Database) -> sqlx::Result<()> {
+    let mut connection = <sqlx::PgConnection as sqlx::Connection>::connect(db.url()).await?;
+    sqlx::raw_sql(LOCK).execute(&mut connection).await?;
+    std::mem::forget(connection);
+    Ok(())
+}
+
 #[test]
 fn exiting_releases_locks_but_counts_as_a_leak() {
-    async fn lock(db: rowlock::Database) -> sqlx::Result<()> {
-        let mut connection = <sqlx::PgConnection as sqlx::Connection>::connect(db.url()).await?;
-        sqlx::raw_sql(LOCK).execute(&mut connection).await?;
-        std::mem::forget(connection);
-        Ok(())
-    }
-    let lockers = jobs().client("worker", lock).count(2);
+    let lockers = jobs().client("worker", leak_a_lock).count(2);
     lockers.assert_violated("no leak");
     // Any stated property replaces the check for leaks. The workers write no table, so it reads none.
     lockers

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rowlock::{Explorer, Verdict};
 
+use crate::faults::leak_a_lock;
 use crate::{RUNS_ONCE, RUNS_TWICE, jobs, script, send};
 
 const SENT_ONCE: &str = "sent once";
@@ -140,7 +141,7 @@ fn mistakes_are_errors() {
 fn a_check_that_updates_the_baseline_never_passes() {
     let directory = tempfile::tempdir().unwrap();
     let baseline = directory.path().join("baseline.txt");
-    let lockers = script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
+    let lockers = jobs().client("worker", leak_a_lock).count(2);
     let lockers = lockers.options([format!("--baseline={}", baseline.display())]);
     let error = lockers.options(["--update-baseline"]).check().unwrap_err();
     assert!(error.to_string().contains("has no verdict"), "{error}");

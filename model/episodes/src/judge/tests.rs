@@ -24,7 +24,7 @@ const CLAIM: Place = Place {
 /// Longer than the default of `--max-delay`.
 const TOO_LATE: i64 = 2 * HOUR;
 
-/// A history that is being written. Each entry takes one step.
+/// A history that is being written. Each entry takes one step, but an episode begins where the last has ended.
 struct Script {
     judge: Judge,
     steps: usize,
@@ -80,7 +80,8 @@ fn backlog(age: i64) -> Script {
 
 impl Script {
     fn and(mut self, record: Record) -> Script {
-        self.steps += 1;
+        let follows_episode = self.steps > 0 && matches!(record, Record::Began(_));
+        self.steps += usize::from(!follows_episode);
         self.judge.record(Entry {
             steps: self.steps,
             micros: self.micros,
