@@ -280,7 +280,7 @@ impl StatementSummary {
     pub fn record_snapshot(&mut self, commits: &BTreeMap<Arc<str>, impl Hash>, is_sql_known: bool) {
         let each = commits
             .iter()
-            .map(|(table, own)| (Arc::clone(table), hash(own)));
+            .map(|(table, commits)| (Arc::clone(table), hash(commits)));
         self.replies
             .record_snapshot(Arc::new(each.collect()), is_sql_known);
     }

@@ -308,7 +308,7 @@ impl<H: Host> Lease<H> {
         let host = shared.pool.host();
         let now = params.now_micros;
         let deliver = |leased: Leased| {
-            let (job, token) = (leased.job, leased.token);
+            let Leased { job, token, .. } = leased;
             let slot = shared.slots.insert(job.id().clone(), token);
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let until = Value::Int(token.expiry_micros);

@@ -544,12 +544,12 @@ mod tests {
     #[test]
     fn a_statement_is_lost_only_if_it_is_neither_moved_nor_replaced_nor_sent_by_another_worker() {
         let saved = ["SELECT", "INSERT", "UPDATE", "DELETE"].map(|sql| step(0, sql));
-        let has_lost = |own: &str, other: &str| {
+        let has_lost = |of_first: &str, other: &str| {
             let steps = |process, text: &str| {
                 Vec::from_iter(text.split_whitespace().map(|sql| step(process, sql)))
             };
             let trial = Trial {
-                events: [steps(0, own), steps(1, other)].concat(),
+                events: [steps(0, of_first), steps(1, other)].concat(),
                 ..Trial::default()
             };
             trial.has_lost_statement(&saved)

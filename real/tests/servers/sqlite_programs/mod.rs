@@ -409,7 +409,8 @@ fn a_stall_is_a_delay_if_the_rival_counts_its_polls() {
     let rival = format!("{is_held} | sleep 5000 | {is_held} | report takeover");
     let keys = "never = [{ name = 'takeover', report = 'takeover' }]";
     let punctual = format!("{keys}\nbounds = {{ delays = 0 }}");
-    let (quick, slow) = (holder("SELECT 1"), holder("sleep 6000"));
+    let quick = holder("SELECT 1");
+    let slow = holder("sleep 6000");
     let delay = "a delay, in which p0 stands still for 5";
     expect("DELETE", keys, &[&quick, &rival], &["Violated", delay]);
     let remedy = ["Incomplete", delay, "--faults"];

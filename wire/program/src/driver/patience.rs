@@ -220,7 +220,8 @@ pub(super) fn before_timer<B: Backend>(
     if silence.length <= silence.elapsed + POLL_INTERVAL {
         return Ok(());
     }
-    let (point, length) = (silence.point, silence.length.min(LONGEST_WAIT));
+    let point = silence.point;
+    let length = silence.length.min(LONGEST_WAIT);
     let needs_wait = evidence().as_ref().map(|it| it.needs_wait(point, length));
     if needs_wait.is_none() {
         EARLY_TIMERS.fetch_add(1, Relaxed);

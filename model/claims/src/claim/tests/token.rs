@@ -150,7 +150,8 @@ impl Queue {
         if self.is_signed() {
             [token.earliest_micros, token.latest_micros].contains(&stored_micros)
         } else {
-            let (stored, latest) = (stored_micros.to_string(), token.latest_micros.to_string());
+            let stored = stored_micros.to_string();
+            let latest = token.latest_micros.to_string();
             let has_digits = self.expiries == Expiries::ByServer
                 || !token.has_latest
                 || latest.starts_with(stored.trim_end_matches('0'));

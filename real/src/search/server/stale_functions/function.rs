@@ -161,7 +161,8 @@ impl Function {
 
 /// Returns whether a declaration among `tokens` has `%TYPE` of `column`.
 fn copies_type(tokens: &[Token], column: &Column) -> bool {
-    let (table, name) = (fold(&column.table), fold(&column.name));
+    let table = fold(&column.table);
+    let name = fold(&column.name);
     tokens.windows(5).any(|part| {
         matches!(part, [owner, Symbol('.'), field, Symbol('%'), suffix]
             if is_named(owner, &table) && is_named(field, &name) && suffix.is("type"))
