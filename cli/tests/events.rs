@@ -41,3 +41,21 @@ fn a_line_of_one_write_is_doubted_only_if_the_result_depends_on_it() {
     let described = ["--never-reports=acked *", "--at-most-once=nacked *"];
     assert_check("echo nacked 2 >&3", &described, 0, "  holds");
 }
+
+#[test]
+fn a_program_that_omits_a_line_break_can_join_events_in_any_line() {
+    let query = shell_command("SELECT 2");
+    for (property, line) in [
+        ("--never-reports=job * lost", "echo started job 3 lost >&3"),
+        (
+            "--at-most-once=sent *",
+            "printf 'sent 3' >&3 && echo done >&3",
+        ),
+    ] {
+        let with_break = format!("echo started >&3 && ({query}) && {line}");
+        assert_check(&with_break, &[property], 0, "  holds");
+        let without_break = format!("printf 'started ' >&3 && ({query}) && {line}");
+        let advice = "end each event with a line break";
+        assert_check(&without_break, &[property], 3, advice);
+    }
+}

@@ -100,13 +100,20 @@ pub(crate) fn reject_misread_lines(case: &Case, attempt: &mut Attempt) -> bool {
     let violation = found.verdict.violation();
     let lacks_event = violation.is_some_and(|it| needs_absence(case, &it.property));
     let misread = misread_line(&patterns, &matches.other_lines, &unclear);
-    let Some(leftover) =
-        misread.or_else(|| ambiguous_line(case, &found.counts.reported, lacks_event))
-    else {
+    let reported = &found.counts.reported;
+    let ambiguous = || ambiguous_line(case, reported, lacks_event, omits_breaks(&unclear));
+    let Some(leftover) = misread.or_else(ambiguous) else {
         return false;
     };
     withdraw(case, attempt, leftover);
     true
+}
+
+/// Returns whether a program has ended some event without a line break. That event is then joined to the next one in
+/// any run in which the program does not wait between them.
+fn omits_breaks(lines: &BTreeSet<UnclearLine>) -> bool {
+    let has_text = |line: &UnclearLine| line.parts.iter().any(|part| !part.trim().is_empty());
+    lines.iter().any(|line| !line.has_break && has_text(line))
 }
 
 /// Returns whether a missed event can explain a violation of `property`.
@@ -302,6 +309,7 @@ fn ambiguous_line(
     case: &Case,
     reported: &BTreeSet<Reported>,
     lacks_event: bool,
+    omits_breaks: bool,
 ) -> Option<Leftover> {
     let all = Vec::from_iter(patterns(case).map(|(_, pattern)| pattern));
     patterns(case).find_map(|(at, pattern)| {
@@ -310,7 +318,7 @@ fn ambiguous_line(
         if !is_limited && !lacks_event {
             return None;
         }
-        let may_hide = hiding_test(pattern, &all)?;
+        let may_hide = hiding_test(pattern, &all, omits_breaks)?;
         // The property can know the line as the event that ends its critical section.
         let is_seen = |report| properties_of(case, &report).iter().any(|(it, _)| *it == at);
         let line = reported.iter().find_map(|event| match event {
@@ -328,13 +336,23 @@ fn ambiguous_line(
     })
 }
 
-/// Returns a test of whether `pattern` matches only a part of a line, which no space separates from the rest. A line
-/// is one event if another of the `patterns` describes it with that part, as `unlocked *` does for `locked *`.
-fn hiding_test(pattern: &str, patterns: &[&str]) -> Option<impl Fn(&str) -> bool> {
+/// Returns a test of whether `pattern` matches only a part of a line. A part that spaces separate from the rest counts
+/// only if the program [`omits_breaks`]. A line is one event if another of the `patterns` describes it with that part,
+/// as `unlocked *` does for `locked *`.
+fn hiding_test(
+    pattern: &str,
+    patterns: &[&str],
+    omits_breaks: bool,
+) -> Option<impl Fn(&str) -> bool> {
     if !has_literal(pattern) {
         return None;
     }
-    let part = Regex::new(&format!(r"(?:^|\S){}(?:\S|$)", expression_of(pattern))).ok()?;
+    let edge = if omits_breaks { "." } else { r"\S" };
+    let part = Regex::new(&format!(
+        "(?:^|{edge}){}(?:{edge}|$)",
+        expression_of(pattern)
+    ))
+    .ok()?;
     let example = |pattern: &str| pattern.replace(JOB_PLACEHOLDER, "00").replace('*', "**");
     let described = patterns.iter().filter(|it| part.is_match(&example(it)));
     let whole = described
@@ -361,7 +379,8 @@ fn expression_of(pattern: &str) -> String {
 
 /// Returns the text of the first of `lines` in which an event that matches one of the `patterns` may be joined to
 /// another, according to the way in which it was written. Either some of its writes match together, or the line
-/// lacks its line break.
+/// lacks its line break. Writes that match the same pattern as their whole line count only if the program
+/// [`omits_breaks`], since one event can arrive in several writes.
 fn joined_line(patterns: &[&str], lines: &BTreeSet<UnclearLine>) -> Option<String> {
     if lines.is_empty() {
         return None;
@@ -369,12 +388,15 @@ fn joined_line(patterns: &[&str], lines: &BTreeSet<UnclearLine>) -> Option<Strin
     let expressions = Vec::from_iter(patterns.iter().copied().map(expression_of));
     let whole = RegexSet::new(expressions.iter().map(|it| format!("^{it}$"))).ok()?;
     let anywhere = RegexSet::new(&expressions).ok()?;
+    let omits_breaks = omits_breaks(lines);
     lines.iter().find_map(|line| {
         let text = line.parts.concat();
         let seen = whole.matches(&text);
         let hides_event = |parts: &[String]| {
             let matched = whole.matches(&parts.concat());
-            matched.iter().any(|pattern| !seen.matched(pattern))
+            matched
+                .iter()
+                .any(|pattern| omits_breaks || !seen.matched(pattern))
         };
         let lengths = 1..line.parts.len().min(EVENT_PARTS_MAX + 1);
         let mut runs = lengths.flat_map(|length| line.parts.windows(length));
@@ -479,7 +501,7 @@ mod tests {
             ("locked *", "unlocked 3", false),
             ("sent {n}", "sent 12 twice", false),
         ] {
-            let may_hide = hiding_test(pattern, &others).unwrap();
+            let may_hide = hiding_test(pattern, &others, false).unwrap();
             assert_eq!(may_hide(line), expected, "{line}");
         }
     }
