@@ -615,7 +615,7 @@ impl Trials for SimulatorTrials<'_> {
         loop {
             let errors = Rc::default();
             let explorer = self.explorer(&trial, &errors)?;
-            let found = explorer.run_with(&mut |_| ControlFlow::Continue(()));
+            let found = explorer.run_stage(&mut |_| ControlFlow::Continue(()));
             // The changed code needs a further clock advance. `rowlock check` would add one if the
             // user made this change, so the trial does too.
             if found.as_ref().is_ok_and(calls_for_clock_advance) {

@@ -437,7 +437,7 @@ fn run(
         SearchMode::Exhaustive if options.reductions == Reductions::NONE => {
             Ok(explorer.run_detailed(on_progress)?.exploration)
         }
-        SearchMode::Exhaustive => explorer.run_with(on_progress),
+        SearchMode::Exhaustive => explorer.run_stage(on_progress),
         SearchMode::Random(random) => explorer.random(random, on_progress),
     }
 }

@@ -457,10 +457,22 @@ impl Explorer {
     /// # Errors
     /// See [`run`](Self::run).
     pub fn run_with(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
+        let mut found = self.run_stage(progress)?;
+        crate::limit_to_tried_runs(&mut found);
+        Ok(found)
+    }
+
+    /// Like [`run_with`](Self::run_with), for one of several searches of a check. The caller must apply
+    /// [`limit_to_tried_runs`](crate::limit_to_tried_runs) to the result of the whole check.
+    ///
+    /// # Errors
+    /// See [`run`](Self::run).
+    #[doc(hidden)]
+    pub fn run_stage(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         Ok(self.search(progress, false)?.exploration)
     }
 
-    /// Like [`run_with`](Self::run_with), but returns additional statistics.
+    /// Like [`run_stage`](Self::run_stage), but returns additional statistics.
     ///
     /// # Errors
     /// See [`run`](Self::run).
@@ -653,9 +665,7 @@ impl Explorer {
         });
         match started {
             Ok(global) => Ok(Ok(ActiveExploration {
-                plan_mode: self
-                    .plan_mode
-                    .unwrap_or(PlanMode::default_for(global.db.dialect())),
+                plan_mode: self.plan_mode,
                 global,
                 checks,
                 bounds: searched,
@@ -795,7 +805,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
-    pub(crate) plan_mode: PlanMode,
+    pub(crate) plan_mode: Option<PlanMode>,
     /// See [`Explorer::only_other_victims`].
     pub(crate) has_only_victims: bool,
     pub(crate) plan_share: Option<PlanShare>,

@@ -53,7 +53,7 @@ mod state;
 #[cfg(feature = "selfcheck")]
 pub mod toy;
 
-pub use coverage::abbreviate;
+pub use coverage::{abbreviate, limit_to_tried_runs};
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{

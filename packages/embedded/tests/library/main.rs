@@ -533,3 +533,24 @@ fn handled_errors_data_errors_and_untaken_branches_are_notes() {
         );
     }
 }
+
+/// PostgreSQL can return either of two rows for a `LIMIT` without `ORDER BY`, and the simulator tries only one.
+#[test]
+fn a_known_difference_from_the_server_withholds_the_proof() {
+    let two_jobs = || {
+        queue()
+            .setup("INSERT INTO job VALUES (2, 'ready', 0)")
+            .process("worker", |mut worker| async move {
+                claim_locked(&mut worker.session()).await
+            })
+            .count(2)
+    };
+    let text = panic_text(|| drop(two_jobs().assert_holds()));
+    assert!(
+        text.contains("a real server has runs that were not tried"),
+        "{text}"
+    );
+    two_jobs()
+        .plans(rowlock_embedded::PlanMode::Warn)
+        .assert_holds();
+}

@@ -10,6 +10,7 @@ mod deadlocks;
 mod differences;
 mod notes;
 mod reductions;
+mod untried;
 mod vacuity;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use rowlock_model::{DbError, Dialect, ErrorClass};
 use rustc_hash::FxHashMap;
 
 pub use self::notes::abbreviate;
+pub use self::untried::limit_to_tried_runs;
 use crate::program::ProcessSpec;
 use crate::runtime::{Completion, HostRequest, HostResponse, Label, Sleep};
 use crate::state::trie::{Node, Trie};

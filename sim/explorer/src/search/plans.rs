@@ -77,7 +77,7 @@ impl ActiveExploration {
         limits: &Limits,
         progress: &mut OnProgress<'_>,
     ) -> Result<(), ExploreError> {
-        let mode = self.plan_mode;
+        let mode = self.effective_plan_mode();
         if let Some(share) = &self.plan_share {
             share.clear_log();
         }
@@ -236,6 +236,12 @@ impl ActiveExploration {
         Ok(())
     }
 
+    /// Returns the mode that the user has chosen, or else the default of the database.
+    fn effective_plan_mode(&self) -> PlanMode {
+        let default = PlanMode::default_for(self.global.db.dialect());
+        self.plan_mode.unwrap_or(default)
+    }
+
     /// Returns the leftover for the known differences from the server that any search has met, unless the user
     /// has chosen a mode that accepts them. Each is a plan or a decision of the server that the simulator cannot try.
     fn unsimulated_behavior(&self) -> Option<Leftover> {
@@ -243,8 +249,8 @@ impl ActiveExploration {
         if notes.is_empty() {
             return None;
         }
-        if self.plan_mode != PlanMode::All {
-            let is_default = self.plan_mode == PlanMode::default_for(self.global.db.dialect());
+        if self.effective_plan_mode() != PlanMode::All {
+            let is_default = self.plan_mode.is_none();
             let clause = "a known difference from the server not explored";
             return is_default.then(|| Leftover::new(LeftoverKind::Unsimulated, clause));
         }

@@ -35,7 +35,7 @@ pub(super) struct Job<'a> {
     pub(super) until: StopCondition,
     pub(super) reductions: Reductions,
     pub(super) injected_bug: InjectedBug,
-    pub(super) plan_mode: PlanMode,
+    pub(super) plan_mode: Option<PlanMode>,
     pub(super) plans: Vec<PlanChoice>,
     pub(super) tolerated: Vec<Finding>,
     pub(super) preemptions: u32,
@@ -127,7 +127,7 @@ impl Job<'_> {
         }
         explorer.reductions = self.reductions;
         explorer.injected_bug = self.injected_bug;
-        explorer.plan_mode = Some(self.plan_mode);
+        explorer.plan_mode = self.plan_mode;
         explorer.tolerated.clone_from(&self.tolerated);
         let Ok(Ok(mut run)) = explorer.memoized().start() else {
             return Err(Ending::Failed("an explorer did not start".to_owned()));
