@@ -8,6 +8,10 @@ use std::sync::Arc;
 use rowlock_model::preemption::{
     AdjacentLocks, PauseAt, PointKind, PreemptionPoint, RequestedLock,
 };
+use rustc_hash::FxHashMap;
+
+/// The name of a preemption point, without the number of its occurrence.
+type PointName = (PointKind, Arc<str>, Option<Arc<AdjacentLocks>>);
 
 /// Tracks the preemption points of the current step.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +21,8 @@ pub struct Preemptor {
     has_progressed: bool,
     /// The number of points that count toward [`PauseAt::Nth`].
     counted: u16,
-    reached: Vec<(PointKind, Arc<str>, Option<Arc<AdjacentLocks>>)>,
+    /// How often the step has reached a point of each name.
+    reached: FxHashMap<PointName, u16>,
     /// The table lock that the step has requested last.
     previous_lock: Option<RequestedLock>,
     /// Whether any of the step's table locks is contended.
@@ -118,16 +123,16 @@ impl Preemptor {
         object: &str,
         locks: Option<Arc<AdjacentLocks>>,
     ) -> PreemptionPoint {
-        let key = (kind, Arc::from(object), locks.clone());
-        let earlier = self.reached.iter().filter(|other| **other == key).count();
-        let point = PreemptionPoint {
+        let object = Arc::from(object);
+        let key = (kind, Arc::clone(&object), locks.clone());
+        let occurrence = self.reached.entry(key).or_default();
+        *occurrence = occurrence.saturating_add(1);
+        PreemptionPoint {
             kind,
-            object: Arc::clone(&key.1),
+            object,
             locks,
-            occurrence: u16::try_from(earlier + 1).unwrap_or(u16::MAX),
-        };
-        self.reached.push(key);
-        point
+            occurrence: *occurrence,
+        }
     }
 
     fn pause_if(&mut self, pauses: bool, point: PreemptionPoint) -> Option<PreemptionPoint> {

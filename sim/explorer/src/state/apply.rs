@@ -278,11 +278,11 @@ impl GlobalState {
             return;
         };
         let Footprint { reads, writes } = self.db.footprint();
-        for object in reads.iter().chain(&writes) {
-            self.findings.has_contention |= self.state.writers.iter().any(|(other, writer)| {
-                other == object && *writer != process && *object >= Footprint::SHARED_BELOW
-            });
-        }
+        let is_accessed =
+            |object| reads.binary_search(object).is_ok() || writes.binary_search(object).is_ok();
+        self.findings.has_contention |= self.state.writers.iter().any(|(object, writer)| {
+            *writer != process && *object >= Footprint::SHARED_BELOW && is_accessed(object)
+        });
         let written = writes.into_iter().map(|object| (object, process));
         self.state.writers.extend(written);
     }

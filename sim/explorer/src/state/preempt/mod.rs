@@ -10,6 +10,8 @@
 //! runs the prefix later, right before a conflicting step or together with the rest (Lipton, "A
 //! method of proving properties of parallel programs", 1975).
 
+mod bisect;
+
 use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, Response, ServerEvent};
 use rowlock_engine::interrupt;
 use rowlock_model::preemption::{PauseAt, PausePoint, PointKind};
@@ -17,6 +19,14 @@ use rowlock_model::schedule::{Choice, Run, SessionId};
 
 use super::global::{ClientState, GlobalState};
 use super::trie::{Action, NodeId};
+
+/// The greatest number of points of a statement that are all tried. A statement with more is *long*,
+/// and its points are examined by [bisection](bisect).
+const SHORT_POINTS_MAX: u16 = 16;
+
+/// The number of points that are tried before a dry run is spent on asking whether the statement is
+/// long. Most statements have fewer.
+const FIRST_POINTS: u16 = 3;
 
 /// The server operation that a choice performs.
 enum ServerStep {
@@ -51,9 +61,15 @@ struct DryRun {
 /// midway).
 struct Candidate {
     run: Run,
-    /// For each preemption point, its number and the effects of running the statement up to it.
-    prefixes: Vec<(u16, DryRun)>,
-    footprint: Footprint,
+    step: ServerStep,
+    /// The effects of running the statement up to each of its preemption points, in their order. A
+    /// long statement has only its [first points](FIRST_POINTS) here.
+    prefixes: Vec<DryRun>,
+    is_long: bool,
+    /// For each point between table locks, its number and the effects of running the statement up to it.
+    table_lock_prefixes: Vec<(u16, DryRun)>,
+    /// The effects of running the statement without a preemption.
+    whole: DryRun,
 }
 
 impl GlobalState {
@@ -72,22 +88,63 @@ impl GlobalState {
             }
         }
         for candidate in &candidates {
-            self.findings.has_preemption_point |= !candidate.prefixes.is_empty();
+            self.findings.has_preemption_point |=
+                !candidate.prefixes.is_empty() || !candidate.table_lock_prefixes.is_empty();
             let process = self.process_of(candidate.run.into());
             let keeps_all = !self.config.prunes_preemptions
                 || others
                     .iter()
                     .any(|other| self.may_interfere(*other, process));
-            for (point, prefix) in &candidate.prefixes {
+            let matters = |prefix: &DryRun| {
                 let conflicts = |other: &Candidate| {
-                    other.run != candidate.run && other.footprint.conflicts(&prefix.footprint)
+                    other.run != candidate.run && other.whole.footprint.conflicts(&prefix.footprint)
                 };
-                if keeps_all || prefix.is_visible || candidates.iter().any(conflicts) {
-                    out.push(Choice::Preempt(candidate.run, *point));
-                    self.findings.has_preemption = true;
-                }
+                keeps_all || prefix.is_visible || candidates.iter().any(conflicts)
+            };
+            let preempt = |point| Choice::Preempt(candidate.run, point);
+            let before = out.len();
+            let prefixes = (1..).zip(&candidate.prefixes);
+            out.extend(
+                prefixes
+                    .filter(|(_, it)| matters(it))
+                    .map(|(point, _)| preempt(point)),
+            );
+            if candidate.is_long {
+                out.extend(
+                    self.later_points(candidate, matters)
+                        .into_iter()
+                        .map(preempt),
+                );
             }
+            let prefixes = candidate.table_lock_prefixes.iter();
+            out.extend(
+                prefixes
+                    .filter(|(_, it)| matters(it))
+                    .map(|(point, _)| preempt(*point)),
+            );
+            self.findings.has_preemption |= out.len() > before;
         }
+    }
+
+    /// Returns the points of a long statement, after its first ones, whose prefix `matters`.
+    fn later_points(&mut self, long: &Candidate, matters: impl Fn(&DryRun) -> bool) -> Vec<u16> {
+        let mut points = Vec::new();
+        let first = (FIRST_POINTS, long.prefixes.last().is_some_and(&matters));
+        if !first.1 && !matters(&long.whole) {
+            return points;
+        }
+        let mut up_to = |point| self.dry_run(&long.step, Some(PauseAt::Nth(point)));
+        let exists = |point| interrupt::check().is_ok() && up_to(point).is_preempted;
+        let count = bisect::last_point(SHORT_POINTS_MAX + 1, PauseAt::TABLE_LOCKS_AFTER, exists);
+        let mut matters_at = |point| interrupt::check().is_ok() && matters(&up_to(point));
+        bisect::select(
+            first,
+            (count, matters_at(count)),
+            &mut matters_at,
+            &mut points,
+        );
+        interrupt::attribute(|| self.describe_run(long.run));
+        points
     }
 
     /// Returns whether the choice `other` may have a different effect if a statement of `process`
@@ -109,46 +166,62 @@ impl GlobalState {
     /// each point and undoing that. Returns `None` if `run` executes nothing on the server.
     fn candidate(&mut self, run: Run) -> Option<Candidate> {
         let step = self.server_step(run)?;
+        let mut up_to = |point| self.dry_run(&step, Some(PauseAt::Nth(point)));
         let mut prefixes = Vec::new();
-        loop {
-            let point = u16::try_from(prefixes.len() + 1).ok();
-            let point = point.filter(|point| *point < PauseAt::TABLE_LOCKS_AFTER);
-            let dry_run = self.dry_run(&step, point.map(PauseAt::Nth));
-            // Each dry run repeats the statement, so one with many rows can take long here.
-            match point {
-                Some(point) if dry_run.is_preempted && interrupt::check().is_ok() => {
-                    prefixes.push((point, dry_run));
-                }
-                _ => {
-                    self.add_table_lock_prefixes(&step, &mut prefixes);
-                    interrupt::attribute(|| self.describe_run(run));
-                    return Some(Candidate {
-                        run,
-                        prefixes,
-                        footprint: dry_run.footprint,
-                    });
-                }
+        let mut point = 1;
+        let (whole, is_long) = loop {
+            let dry_run = up_to(point);
+            if !dry_run.is_preempted || interrupt::check().is_err() {
+                break (dry_run, false);
             }
-        }
+            prefixes.push(dry_run);
+            if point == FIRST_POINTS && up_to(SHORT_POINTS_MAX + 1).is_preempted {
+                break (self.dry_run_to_end(&step), true);
+            }
+            point += 1;
+        };
+        let table_lock_prefixes = self.table_lock_prefixes(&step);
+        interrupt::attribute(|| self.describe_run(run));
+        Some(Candidate {
+            run,
+            step,
+            prefixes,
+            is_long,
+            table_lock_prefixes,
+            whole,
+        })
     }
 
-    /// Appends the preemption points at which a step has taken one table lock and is about to take
+    /// Runs all of a step. The server is still asked to look for preemption points, so that the
+    /// footprint includes what it reads in order to find them.
+    fn dry_run_to_end(&mut self, step: &ServerStep) -> DryRun {
+        let dry_run = self.dry_run(step, Some(PauseAt::Nth(PauseAt::TABLE_LOCKS_AFTER)));
+        if dry_run.is_preempted {
+            // The statement has more points than a choice can name.
+            return self.dry_run(step, None);
+        }
+        dry_run
+    }
+
+    /// Returns the preemption points at which a step has taken one table lock and is about to take
     /// another that is contended, meaning that some run requests that table in a conflicting mode.
     /// Interrupting a statement there exposes deadlocks with schema changes.
-    fn add_table_lock_prefixes(&mut self, step: &ServerStep, prefixes: &mut Vec<(u16, DryRun)>) {
+    fn table_lock_prefixes(&mut self, step: &ServerStep) -> Vec<(u16, DryRun)> {
+        let mut prefixes = Vec::new();
         if !self.db.has_contended_tables() {
-            return;
+            return prefixes;
         }
         for number in 1..PauseAt::TABLE_LOCKS_AFTER {
             let exists = self.dry_run(step, Some(PauseAt::NthTableLock(number)));
             if !exists.is_preempted || interrupt::check().is_err() {
-                return;
+                break;
             }
             let prefix = self.dry_run(step, Some(PauseAt::NthTableLockIfContended(number)));
             if prefix.is_preempted {
                 prefixes.push((PauseAt::TABLE_LOCKS_AFTER + number, prefix));
             }
         }
+        prefixes
     }
 
     /// Describes the statement that `run` executes.
@@ -208,6 +281,8 @@ impl GlobalState {
         if self.config.prunes_preemptions {
             db.begin_footprint();
         }
+        // The whole of a long statement stands for its prefixes, so its events are needed too.
+        let is_whole = matches!(at, None | Some(PauseAt::Nth(PauseAt::TABLE_LOCKS_AFTER)));
         let (session, progress) = step.run(db, at);
         let mut footprint = Footprint::default();
         if self.config.prunes_preemptions {
@@ -215,7 +290,7 @@ impl GlobalState {
             db.end_footprint();
         }
         let mut events = Vec::new();
-        if progress == Progress::Paused {
+        if progress == Progress::Paused || is_whole {
             db.pending(&mut events);
         }
         // A session that waits for the pooler is paused too, but cannot continue by itself.
