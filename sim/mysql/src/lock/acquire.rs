@@ -308,6 +308,7 @@ impl Store {
         let separates_waiters = self.flavor.waiters_force_new_lock_struct();
         let queue = self.queue_mut(index.id, pos);
         let is_separate = separates_waiters && queue.iter().any(|lock| lock.waiting);
+        let is_first = !queue.iter().any(|lock| lock.owner == owner);
         queue.push(RecordLock {
             owner,
             mode,
@@ -319,9 +320,10 @@ impl Store {
         if !waiting && (is_separate || !self.trx(owner).lock_structs.contains(&lock_struct)) {
             self.add_lock_struct(owner, lock_struct);
         }
-        let locked_position = (table, index.id, pos.clone());
-        if !self.trx(owner).locks.contains(&locked_position) {
-            self.trx_mut(owner).locks.push(locked_position);
+        if is_first {
+            self.trx_mut(owner)
+                .locks
+                .push((table, index.id, pos.clone()));
         }
     }
 

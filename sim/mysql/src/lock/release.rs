@@ -69,9 +69,11 @@ impl Store {
         if !left.iter().any(|l| l.owner == session) {
             self.world.footprint.write(name::held_locks(session));
             let here = |(_, i, p): &(TableId, IndexId, Pos)| *i == index && p == pos;
-            self.trx_mut(session)
-                .locks
-                .retain(|position| !here(position));
+            let positions = &mut self.trx_mut(session).locks;
+            // A scan releases the lock that it has taken last.
+            if let Some(at) = positions.iter().rposition(here) {
+                positions.remove(at);
+            }
         }
     }
 

@@ -92,13 +92,14 @@ pub struct Counters {
     pub wait: u64,
 }
 
-/// Returns the number of read views that do not see commit `number`.
-fn unseen_view_count(world: &World<Object>, number: u64) -> u64 {
-    let views = world.objects().filter_map(|(_, object)| match object {
+/// Returns a function that counts the read views that do not see the commit with a given number.
+fn unseen_view_count(world: &World<Object>) -> impl Fn(u64) -> u64 {
+    let slots = (0..=u8::MAX).map_while(|id| world.find(Key::Trx(SessionId(id))));
+    let views = Vec::from_iter(slots.filter_map(|slot| match world.read(slot) {
         Object::Trx(trx) => trx.view,
         _ => None,
-    });
-    views.filter(|view| *view < number).count() as u64
+    }));
+    move |number| views.iter().filter(|view| **view < number).count() as u64
 }
 
 impl world::Object for Object {
@@ -131,7 +132,7 @@ impl world::Object for Object {
             }
             Object::Schema(schema) => {
                 digest = Digest::new(2);
-                schema.digest(|number| unseen_view_count(world, number), &mut digest);
+                schema.digest(unseen_view_count(world), &mut digest);
             }
             Object::Session(id, session) => {
                 digest = Digest::new(3);
@@ -140,11 +141,11 @@ impl world::Object for Object {
             }
             Object::Trx(trx) => {
                 digest = Digest::new(4);
-                trx.digest(|number| unseen_view_count(world, number), &mut digest);
+                trx.digest(unseen_view_count(world), &mut digest);
             }
             Object::Records(records) => {
                 digest = Digest::new(5);
-                records.digest(|number| unseen_view_count(world, number), &mut digest);
+                records.digest(unseen_view_count(world), &mut digest);
             }
             Object::Locks(locks) => {
                 digest = Digest::new(6);

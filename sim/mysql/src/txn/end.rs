@@ -209,11 +209,8 @@ impl Store {
             return;
         };
         let level = self.trx(session).level;
-        // Each lock scans those of the transaction, and an interrupted statement needs none.
-        let scanned = size_of_val(&self.trx(session).locks[..]);
-        if partial
-            && self.flavor.partial_rollback_leaves_gaps(level)
-            && interrupt::may_continue(scanned)
+        // An interrupted statement needs no locks.
+        if partial && self.flavor.partial_rollback_leaves_gaps(level) && interrupt::may_continue(0)
         {
             self.hold_explicitly(session, table, index, &Pos::Record(key.clone()));
         }

@@ -69,7 +69,8 @@ pub struct Trx {
     pub keeps_view: bool,
     /// The undo log, oldest first.
     pub undo: Vec<Undo>,
-    /// The positions with record locks, in the order in which they were first locked.
+    /// The positions whose queues have a lock or a request of this transaction, each once, in the
+    /// order in which they were first locked.
     pub locks: Vec<(TableId, IndexId, Pos)>,
     /// The structures that hold the granted record locks, sorted. They count toward the weight
     /// until the transaction ends, even after their locks are released.

@@ -35,6 +35,7 @@
 //! [`LIMIT`]: crate::plan::query::Query::limit
 
 use std::fmt::Debug;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use rowlock_engine::trace::ScanPredicate;
@@ -253,7 +254,7 @@ pub struct NewRow {
 /// Row access, as implemented by a storage engine.
 pub trait Storage: Host {
     /// Identifies a stored row.
-    type RowId: Clone + Debug + PartialEq;
+    type RowId: Clone + Debug + Eq + Hash;
     /// The position of a scan.
     type Cursor: Debug;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Dialect, Value};
+use rustc_hash::FxHashSet;
 
 use super::insert::implicit_default;
 use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
@@ -386,16 +387,16 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
         let found = self.collect_rows(&request, &choice, sort, limit)?;
         self.read_context.in_write = false;
-        let mut done: Vec<Vec<S::RowId>> = vec![Vec::new(); update.source.range.len()];
+        let mut done = FxHashSet::default();
         for mut current in found {
             for target in &update.targets {
                 let Some(row) = current.stored[*target].clone() else {
                     continue;
                 };
-                if limits::position(&done[*target], |id| *id == row.id)?.is_some() {
+                interrupt::check()?;
+                if !done.insert((*target, row.id.clone())) {
                     continue;
                 }
-                done[*target].push(row.id.clone());
                 let table = Arc::clone(stored_table(&update.source.range[*target].kind));
                 let Some(newest) = self.storage.reread(&table, &row) else {
                     continue;
