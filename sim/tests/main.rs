@@ -7,6 +7,7 @@ mod anomalies_sqlite;
 mod binder;
 mod blame;
 mod clock;
+mod cost;
 mod dumps;
 mod explore_faults;
 mod explore_innodb;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect, ErrorClass, Value};
+use rowlock_model::{DbError, Dialect, ErrorClass, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{KeyPart, Table};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
@@ -187,7 +187,7 @@ impl Exec<'_> {
             let kind = if is_primary { "PRIMARY KEY" } else { "UNIQUE" };
             return Err(sql_error(format!("Cannot add a {kind} column")));
         }
-        let rows = self.image.data(table.id).rows.clone();
+        let rows = self.image.data(table.id).rows().clone();
         // SQLite does not rewrite existing rows. They get the default when they are read.
         let mut value = Value::Null;
         if !rows.is_empty() && column.generated.is_none() {
@@ -225,7 +225,7 @@ impl Exec<'_> {
                     return Err(sql_error("CHECK constraint failed"));
                 }
             }
-            self.image.data_mut(table.id).rows.insert(*rowid, values);
+            self.image.data_mut(table.id).insert(*rowid, values);
         }
         Ok(())
     }
@@ -261,11 +261,13 @@ impl Exec<'_> {
         self.edit_table(table, |text| rewrite::drop_column(text, name))?;
         self.reload(table, &table.name, Some(" after drop column"))?;
         self.check_views(" after drop column")?;
-        for row in self.image.data_mut(table.id).rows.values_mut() {
+        let narrow = |(rowid, row): (&i64, &Row)| {
             let mut values = row.to_vec();
             values.remove(at);
-            *row = values.into();
-        }
+            (*rowid, values.into())
+        };
+        let data = self.image.data_mut(table.id);
+        *data = data.rows().iter().map(narrow).collect();
         Ok(())
     }
 

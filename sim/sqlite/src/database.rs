@@ -654,7 +654,7 @@ impl Sqlite {
     fn collect_row_timestamps(&self, now: i64, out: &mut Vec<i64>) {
         let image = &self.file().image;
         for table in image.schema.tables.values() {
-            for row in image.data(table.id).rows.values() {
+            for row in image.data(table.id).rows().values() {
                 let times = row.iter().filter_map(|value| match value {
                     Value::Text(text) if text.len() >= 19 => {
                         rowlock_sql_mysql_sqlite::functions::temporal::parse_datetime(text)

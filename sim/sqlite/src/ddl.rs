@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect, Value};
+use rowlock_model::{DbError, Dialect};
 use rowlock_sql_mysql_sqlite::catalog::{Index, Table, View};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::Executor;
@@ -15,7 +15,7 @@ use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Redefinition};
 use rowlock_sql_mysql_sqlite::types::Affinity;
 
-use crate::exec::{Exec, compare_keys, duplicate_error};
+use crate::exec::{Exec, duplicate_error};
 use crate::image::{Schema, SchemaEntry};
 
 pub(super) fn sql_error(message: impl Into<String>) -> Stop {
@@ -292,7 +292,6 @@ impl Exec<'_> {
             }
             self.image
                 .data_mut(table.id)
-                .rows
                 .insert(i as i64 + 1, values.into());
         }
         Ok(())
@@ -318,7 +317,7 @@ impl Exec<'_> {
         if self.settings.foreign_keys && self.image.schema.tables.values().any(is_parent) {
             // Dropping acts like deleting all rows: foreign key actions cascade or fail. No trigger
             // fires.
-            let rowids: Vec<i64> = self.image.data(table.id).rows.keys().copied().collect();
+            let rowids: Vec<i64> = self.image.data(table.id).rows().keys().copied().collect();
             for rowid in rowids {
                 self.delete_row(&table, rowid)?;
             }
@@ -376,22 +375,13 @@ impl Exec<'_> {
         if !index.unique {
             return Ok(());
         }
-        let rows = self.image.data(table.id).to_vec();
-        let mut seen: Vec<Vec<Value>> = Vec::new();
-        for (rowid, row) in rows {
-            let Some(keys) = self.index_keys(index, &row, rowid)? else {
-                continue;
-            };
-            if keys.iter().any(Value::is_null) {
-                continue;
-            }
-            if seen
-                .iter()
-                .any(|other| compare_keys(index, other, &keys).is_eq())
+        for (rowid, row) in self.image.data(table.id).to_vec() {
+            if self
+                .find_duplicate(table, index, &row, rowid, Some(rowid))?
+                .is_some()
             {
                 return Err(duplicate_error(table, Some(index)).into());
             }
-            seen.push(keys);
         }
         Ok(())
     }

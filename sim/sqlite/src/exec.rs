@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::key_gap;
@@ -28,9 +29,12 @@ use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
+use rowlock_sql_mysql_sqlite::types::Affinity;
 use rowlock_sql_mysql_sqlite::value::{as_int_truncated, compare, sqlite_text, truth};
 
+use crate::foreign_key::RowWrites;
 use crate::image::{Image, master_rows};
+use crate::rows::{KeyDefinition, RowKey, key_hash};
 use crate::session::{Counts, Settings};
 use crate::tracing::StatementTrace;
 use crate::trigger::TriggerContext;
@@ -55,6 +59,7 @@ pub(super) struct Exec<'a> {
     /// Tables read and written.
     pub(super) reads: BTreeSet<TableId>,
     pub(super) writes: BTreeSet<TableId>,
+    pub(super) row_writes: RowWrites,
     /// Whether the statement read the clock.
     pub(super) read_clock: bool,
     /// Whether the statement read `counts`.
@@ -105,6 +110,7 @@ impl<'a> Exec<'a> {
             conflict_action: None,
             reads: BTreeSet::new(),
             writes: BTreeSet::new(),
+            row_writes: RowWrites::default(),
             read_clock: false,
             read_counts: false,
             depth: 0,
@@ -218,8 +224,23 @@ impl<'a> Exec<'a> {
         })
     }
 
+    /// Returns the key of a row in the lookup of an index.
+    fn lookup_key(&mut self, index: &Index, row: &Row, rowid: i64) -> Result<RowKey, Stop> {
+        let had_read_clock = std::mem::take(&mut self.read_clock);
+        let had_read_counts = std::mem::take(&mut self.read_counts);
+        let keys = self.index_keys(index, row, rowid);
+        let is_volatile = self.read_clock || self.read_counts;
+        self.read_clock |= had_read_clock;
+        self.read_counts |= had_read_counts;
+        Ok(match keys? {
+            _ if is_volatile => RowKey::Volatile,
+            Some(keys) => RowKey::Hash(index_key_hash(&keys)),
+            None => RowKey::Absent,
+        })
+    }
+
     /// Finds another row with the same key in a unique index.
-    fn find_duplicate(
+    pub(super) fn find_duplicate(
         &mut self,
         table: &Table,
         index: &Index,
@@ -233,17 +254,13 @@ impl<'a> Exec<'a> {
         if keys.iter().any(Value::is_null) && !(table.without_rowid && index.primary) {
             return Ok(None);
         }
-        let rows: Vec<(i64, Row)> = self
-            .image
-            .data(table.id)
-            .rows
-            .iter()
-            .filter(|(other, _)| Some(**other) != except)
-            .map(|(rowid, row)| (*rowid, Arc::clone(row)))
-            .collect();
-        for (other, row) in rows {
+        let data = Rc::clone(self.image.data(table.id));
+        let definition = KeyDefinition::Index(index.clone());
+        let key_of = |rowid, row: &Row| self.lookup_key(index, row, rowid);
+        for (other, row) in data.candidates(&definition, index_key_hash(&keys), key_of)? {
             limits::work(0)?;
-            if let Some(theirs) = self.index_keys(index, &row, other)?
+            if Some(other) != except
+                && let Some(theirs) = self.index_keys(index, &row, other)?
                 && compare_keys(index, &keys, &theirs) == Ordering::Equal
             {
                 return Ok(Some(other));
@@ -256,7 +273,7 @@ impl<'a> Exec<'a> {
     /// largest ever used.
     fn next_rowid(&self, table: &Table) -> Result<i64, Stop> {
         let data = self.image.data(table.id);
-        let largest = data.rows.last_key_value().map_or(0, |(rowid, _)| *rowid);
+        let largest = data.rows().last().map_or(0, |(rowid, _)| *rowid);
         let largest = if table.autoincrement {
             largest.max(self.max_used_rowid(table))
         } else {
@@ -264,7 +281,7 @@ impl<'a> Exec<'a> {
         };
         let largest = largest.saturating_add(i64::from(self.has_key_gaps) * key_gap(table.id.0));
         match largest.max(0).checked_add(1) {
-            Some(next) if data.rows.is_empty() || largest >= 0 => Ok(next),
+            Some(next) if data.rows().is_empty() || largest >= 0 => Ok(next),
             Some(_) => Ok(largest + 1),
             None if table.autoincrement => {
                 Err(errors::sqlite(13, "database or disk is full").into())
@@ -279,8 +296,9 @@ impl<'a> Exec<'a> {
 
     /// Stores a row. `replaced` is the rowid of its previous version, which an update can change.
     fn put_row(&mut self, table: &Table, replaced: Option<i64>, rowid: i64, row: Row) {
-        let rows = &mut self.image.data_mut(table.id).rows;
-        let old = replaced.and_then(|replaced| rows.remove(&replaced));
+        let rows = self.image.data_mut(table.id);
+        let old = replaced.and_then(|replaced| rows.remove(replaced));
+        self.row_writes.record(table, old.is_some(), Some(rowid));
         if let Some(tracing) = &mut self.tracing {
             tracing.record_write(table, old.as_ref(), Some(&row));
         }
@@ -289,11 +307,11 @@ impl<'a> Exec<'a> {
     }
 
     fn remove_row(&mut self, table: &Table, rowid: i64) {
+        let old = self.image.data_mut(table.id).remove(rowid);
+        self.row_writes.record(table, old.is_some(), None);
         if let Some(tracing) = &mut self.tracing {
-            let old = self.image.row(table.id, rowid);
-            tracing.record_write(table, old, None);
+            tracing.record_write(table, old.as_ref(), None);
         }
-        self.image.data_mut(table.id).rows.remove(&rowid);
         self.writes.insert(table.id);
     }
 
@@ -354,8 +372,13 @@ pub(super) fn duplicate_error(table: &Table, index: Option<&Index>) -> DbError {
     }
 }
 
+/// Returns a hash on which keys agree if [`compare_keys`] finds them equal.
+fn index_key_hash(keys: &[Value]) -> u64 {
+    key_hash(keys.iter().map(|value| (value, Affinity::Blob)))
+}
+
 /// Compares two keys of an index.
-pub(super) fn compare_keys(index: &Index, a: &[Value], b: &[Value]) -> Ordering {
+fn compare_keys(index: &Index, a: &[Value], b: &[Value]) -> Ordering {
     for (key, (a, b)) in index.keys.iter().zip(a.iter().zip(b)) {
         let by = Comparison::StorageClass {
             left: None,

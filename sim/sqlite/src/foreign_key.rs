@@ -4,17 +4,21 @@
 //! than it started with, and a deferred constraint fails if a transaction does. Both checks are
 //! therefore implemented by counting.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table};
+use rowlock_model::{DbError, Row, Value, comparisons};
+use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table, TableId};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::expr::Comparison;
+use rowlock_sql_mysql_sqlite::types::Affinity;
 use rowlock_sql_mysql_sqlite::value::compare;
 
 use crate::image::Image;
+use crate::rows::{KeyDefinition, RowKey, TableData, key_hash};
 use crate::session::Settings;
 
 /// Returns the `SQLITE_CONSTRAINT_FOREIGNKEY` error.
@@ -80,19 +84,14 @@ pub(super) fn mismatch_error(child: &Table, key: &ForeignKey) -> DbError {
 
 /// Returns the foreign key values of a child row, or `None` if one is NULL, in which case the row
 /// references nothing.
-pub(super) fn child_values(key: &ForeignKey, row: &Row) -> Option<Vec<Value>> {
+fn child_values(key: &ForeignKey, row: &Row) -> Option<Vec<Value>> {
     let values: Vec<Value> = key.columns.iter().map(|c| row[*c].clone()).collect();
     (!values.iter().any(Value::is_null)).then_some(values)
 }
 
 /// Returns whether a parent row has these key values, using the affinity and collation of the
 /// parent's columns.
-pub(super) fn matches_parent(
-    parent: &Table,
-    columns: &[usize],
-    values: &[Value],
-    row: &Row,
-) -> bool {
+fn matches_parent(parent: &Table, columns: &[usize], values: &[Value], row: &Row) -> bool {
     columns.iter().zip(values).all(|(column, value)| {
         let definition = &parent.columns[*column];
         let affinity = Some(definition.affinity());
@@ -105,19 +104,97 @@ pub(super) fn matches_parent(
     })
 }
 
-/// Counts the child rows that have no parent.
-fn count_violations(image: &Image, timing: CheckTiming, settings: Settings) -> usize {
-    let mut count = 0;
-    for child in image.schema.tables.values() {
-        for key in &child.foreign_keys {
-            let deferred = key.deferred || settings.defer_foreign_keys;
-            if deferred != (timing == CheckTiming::Deferred) {
-                continue;
-            }
-            count += orphan_rowids(image, child, key).count();
+/// Returns the rows of `data` whose `own` columns may equal `values`, if both are compared like the
+/// `columns` of `parent`.
+fn candidates(
+    data: &TableData,
+    own: &[usize],
+    (parent, columns): (&Table, &[usize]),
+    values: &[Value],
+) -> Result<Vec<(i64, Row)>, DbError> {
+    let affinities = columns
+        .iter()
+        .map(|column| parent.columns[*column].affinity());
+    let parts: Vec<(usize, Affinity)> = own.iter().copied().zip(affinities.clone()).collect();
+    let key_of = |_, row: &Row| {
+        let key = parts
+            .iter()
+            .map(|(column, affinity)| (&row[*column], *affinity));
+        Ok(RowKey::Hash(key_hash(key)))
+    };
+    let wanted = key_hash(values.iter().zip(affinities));
+    data.candidates(&KeyDefinition::Columns(parts.clone()), wanted, key_of)
+}
+
+/// Returns the rowids of the `children` that reference `row` through the `columns` of `parent`.
+pub(super) fn child_rowids(
+    children: &TableData,
+    key: &ForeignKey,
+    (parent, columns): (&Table, &[usize]),
+    row: &Row,
+) -> Result<Vec<i64>, DbError> {
+    let values = Vec::from_iter(columns.iter().map(|column| row[*column].clone()));
+    let references = |child: &Row| {
+        child_values(key, child).is_some_and(|theirs| matches_parent(parent, columns, &theirs, row))
+    };
+    let found = candidates(children, &key.columns, (parent, columns), &values)?.into_iter();
+    Ok(found
+        .filter(|(_, child)| references(child))
+        .map(|(rowid, _)| rowid)
+        .collect())
+}
+
+/// Returns whether a child row references a parent that does not exist.
+fn is_orphan(image: &Image, key: &ForeignKey, row: &Row) -> Result<bool, DbError> {
+    let Some(values) = child_values(key, row) else {
+        return Ok(false);
+    };
+    let Some(parent) = image.schema.table(&key.parent) else {
+        return Ok(true);
+    };
+    let Some(columns) = parent_columns(key, parent) else {
+        return Ok(true);
+    };
+    let found = candidates(image.data(parent.id), &columns, (parent, &columns), &values)?;
+    Ok(!found
+        .iter()
+        .any(|(_, row)| matches_parent(parent, &columns, &values, row)))
+}
+
+/// Returns the rowids of the child rows that have no parent for one foreign key.
+fn orphan_rowids(image: &Image, child: &Table, key: &ForeignKey) -> Result<Vec<i64>, DbError> {
+    let mut rowids = Vec::new();
+    for (rowid, row) in image.data(child.id).rows() {
+        limits::work(0)?;
+        if is_orphan(image, key, row)? {
+            rowids.push(*rowid);
         }
     }
-    count
+    Ok(rowids)
+}
+
+/// Iterates over the foreign keys that are checked at `timing`, each with its child table.
+fn keys_checked(
+    image: &Image,
+    timing: CheckTiming,
+    settings: Settings,
+) -> impl Iterator<Item = (&Table, &ForeignKey)> {
+    let tables = image.schema.tables.values();
+    let keys = tables.flat_map(|child| child.foreign_keys.iter().map(move |key| (&**child, key)));
+    keys.filter(move |(_, key)| {
+        (key.deferred || settings.defer_foreign_keys) == (timing == CheckTiming::Deferred)
+    })
+}
+
+/// Counts the child rows that have no parent.
+fn count_violations(
+    image: &Image,
+    timing: CheckTiming,
+    settings: Settings,
+) -> Result<usize, DbError> {
+    keys_checked(image, timing, settings)
+        .map(|(child, key)| Ok(orphan_rowids(image, child, key)?.len()))
+        .sum()
 }
 
 /// Returns whether `after` violates more constraints of the given timing than `before`.
@@ -127,36 +204,61 @@ pub(super) fn adds_violations(
     timing: CheckTiming,
     settings: Settings,
 ) -> Result<bool, DbError> {
-    let adds =
-        count_violations(after, timing, settings) > count_violations(before, timing, settings);
-    limits::work(0).map(|()| adds)
+    Ok(count_violations(after, timing, settings)? > count_violations(before, timing, settings)?)
 }
 
-/// Returns the rowids of the child rows that have no parent for one foreign key.
-fn orphan_rowids<'i>(
-    image: &'i Image,
-    child: &Arc<Table>,
-    key: &'i ForeignKey,
-) -> impl Iterator<Item = i64> + use<'i> {
-    let parent = image.schema.table(&key.parent);
-    let rows = image.data(child.id).rows.iter();
-    let dangling = move |row: &Row| {
-        let Some(values) = child_values(key, row) else {
-            return false;
-        };
-        let Some(parent) = parent else {
-            return true;
-        };
-        let Some(columns) = parent_columns(key, parent) else {
-            return true;
-        };
-        let mut parents = image.data(parent.id).rows.values();
-        !parents.any(|row| matches_parent(parent, &columns, &values, row))
-    };
-    let steps = parent.map_or(0, |parent| image.data(parent.id).rows.len());
-    rows.take_while(move |_| limits::work(steps).is_ok())
-        .filter(move |(_, row)| dangling(row))
-        .map(|(rowid, _)| *rowid)
+/// The rows that a statement has written, which can show that it has added no violation without a
+/// count of all violations.
+#[derive(Debug, Default)]
+pub(super) struct RowWrites {
+    /// The rowids of the rows that it has stored in tables with foreign keys.
+    stored: BTreeMap<TableId, Vec<i64>>,
+    /// The tables in which it has deleted or replaced a row.
+    shrunk: BTreeSet<TableId>,
+}
+
+impl RowWrites {
+    /// Records a write that has removed a row from `table` if `removes` is set, and has stored one with
+    /// the rowid `stored`.
+    pub(super) fn record(&mut self, table: &Table, removes: bool, stored: Option<i64>) {
+        if removes {
+            self.shrunk.insert(table.id);
+        }
+        if !table.foreign_keys.is_empty() {
+            self.stored.entry(table.id).or_default().extend(stored);
+        }
+    }
+
+    /// Returns whether the statement, which has turned `before` into `after`, has added a violation of
+    /// an immediate constraint.
+    pub(super) fn add_violations(
+        &self,
+        before: &Image,
+        after: &Image,
+        settings: Settings,
+    ) -> Result<bool, DbError> {
+        // The search for deadlines must see the comparisons of the count.
+        let must_count = !Rc::ptr_eq(&before.schema, &after.schema)
+            || comparisons::is_recording()
+            || self.may_leave_orphan(after, settings)?;
+        Ok(must_count && adds_violations(before, after, CheckTiming::Immediate, settings)?)
+    }
+
+    fn may_leave_orphan(&self, image: &Image, settings: Settings) -> Result<bool, DbError> {
+        for (child, key) in keys_checked(image, CheckTiming::Immediate, settings) {
+            let parent = image.schema.table(&key.parent);
+            if parent.is_some_and(|parent| self.shrunk.contains(&parent.id)) {
+                return Ok(true);
+            }
+            let stored = self.stored.get(&child.id).into_iter().flatten();
+            for row in stored.filter_map(|rowid| image.row(child.id, *rowid)) {
+                if is_orphan(image, key, row)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
 }
 
 /// Implements `PRAGMA foreign_key_check`: returns the rows without a parent, for one table or for
@@ -176,7 +278,7 @@ pub(super) fn foreign_key_check(image: &Image, table_name: Option<&str>) -> Resu
     for child in children {
         // The most recently declared key has number 0.
         for (number, key) in child.foreign_keys.iter().rev().enumerate() {
-            for rowid in orphan_rowids(image, child, key) {
+            for rowid in orphan_rowids(image, child, key)? {
                 let rowid = if child.without_rowid {
                     Value::Null
                 } else {

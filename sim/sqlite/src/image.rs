@@ -5,7 +5,6 @@
 //! replaces the committed image with it. Tables are shared between images until they are modified
 //! (copy-on-write).
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::rc::Rc;
@@ -16,6 +15,8 @@ use rowlock_model::{Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{Catalog, Relation, Table, TableId, View, VirtualTable};
 use rowlock_sql_mysql_sqlite::plan::trigger::Trigger;
 use rowlock_sql_mysql_sqlite::types::{Affinity, DeclaredType};
+
+use crate::rows::TableData;
 
 /// The first table id used for temporary tables.
 const FIRST_TEMPORARY: u32 = 1 << 31;
@@ -156,33 +157,6 @@ impl TempTables {
     }
 }
 
-/// The rows of a table.
-#[derive(Clone, Debug, Default)]
-pub(super) struct TableData {
-    /// The rows by rowid. `WITHOUT ROWID` tables get a hidden one.
-    pub(super) rows: BTreeMap<i64, Row>,
-    digest: Cell<Option<u128>>,
-}
-
-impl TableData {
-    /// Returns each row with its rowid, in ascending order.
-    pub(super) fn to_vec(&self) -> Vec<(i64, Row)> {
-        let rows = self.rows.iter();
-        rows.map(|(rowid, row)| (*rowid, Row::clone(row))).collect()
-    }
-
-    fn digest(&self) -> u128 {
-        if let Some(digest) = self.digest.get() {
-            return digest;
-        }
-        let mut digest = Digest::new(0x7461_626c);
-        self.rows.hash(&mut digest);
-        let digest = digest.finish128();
-        self.digest.set(Some(digest));
-        digest
-    }
-}
-
 /// A state of the database file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
@@ -245,7 +219,7 @@ impl Image {
         (self, temporary)
     }
 
-    pub(super) fn data(&self, table: TableId) -> &TableData {
+    pub(super) fn data(&self, table: TableId) -> &Rc<TableData> {
         match self.tables.get(&table) {
             Some(data) => data,
             None => panic!("{table:?} is read after it was dropped"),
@@ -254,9 +228,7 @@ impl Image {
 
     /// Returns the rows of a table for modification.
     pub(super) fn data_mut(&mut self, table: TableId) -> &mut TableData {
-        let data = Rc::make_mut(self.tables.entry(table).or_default());
-        data.digest.set(None);
-        data
+        Rc::make_mut(self.tables.entry(table).or_default())
     }
 
     pub(super) fn create(&mut self, table: TableId) {
@@ -268,7 +240,7 @@ impl Image {
     }
 
     pub(super) fn row(&self, table: TableId, rowid: i64) -> Option<&Row> {
-        self.tables.get(&table)?.rows.get(&rowid)
+        self.tables.get(&table)?.rows().get(&rowid)
     }
 
     /// Returns a digest of everything that a reader can see.

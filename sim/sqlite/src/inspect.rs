@@ -13,6 +13,7 @@ use rowlock_sql_mysql_sqlite::value::display_text;
 
 use crate::Sqlite;
 use crate::image::Image;
+use crate::rows::Rows;
 use crate::session::{Lock, LockRequest};
 
 impl Sqlite {
@@ -56,7 +57,7 @@ impl Sqlite {
     /// Derives row versions from the images in use: older snapshots, the committed image, and the
     /// writer's `private` image.
     fn table_state(&self, table: &Table, private: Option<&Image>) -> TableState {
-        let empty = BTreeMap::new();
+        let empty = Rows::new();
         let committed = rows(&self.file().image, table).unwrap_or(&empty);
         let latest = private.map_or(committed, |image| rows(image, table).unwrap_or(&empty));
         let states = self.sessions().map(|session| self.session(session));
@@ -143,8 +144,8 @@ impl Sqlite {
 }
 
 /// Returns the rows of a table by rowid, if the image has that table.
-fn rows<'a>(image: &'a Image, table: &Table) -> Option<&'a BTreeMap<i64, Row>> {
+fn rows<'a>(image: &'a Image, table: &Table) -> Option<&'a Rows> {
     let mut tables = image.schema.tables.values();
     let exists = tables.any(|other| other.id == table.id);
-    exists.then(|| &image.data(table.id).rows)
+    exists.then(|| image.data(table.id).rows())
 }

@@ -5,7 +5,7 @@
 //! | Modules | Responsibility |
 //! | --- | --- |
 //! | `database`, `audit`, `inspect` | The interface to the explorer |
-//! | `object`, `image`, `session` | The state: the file, its contents and the connections |
+//! | `object`, `image`, `rows`, `session` | The state: the file, its contents and the connections |
 //! | `lock`, `journal`, `wal`, `transaction` | File locks, journal modes, the write-ahead log, transactions and savepoints |
 //! | `statement`, `optimizer`, `exec` | Running a statement and choosing its access paths |
 //! | `foreign_key`, `referential` | Foreign key checks and actions |
@@ -29,6 +29,7 @@ mod object;
 mod optimizer;
 mod pragma;
 mod referential;
+mod rows;
 mod sequence;
 mod session;
 mod statement;

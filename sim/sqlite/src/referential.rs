@@ -12,7 +12,6 @@ use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::eval::{Frame, eval};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, Storage};
-use rowlock_sql_mysql_sqlite::limits;
 
 use crate::exec::{ChildReference, Exec};
 use crate::foreign_key;
@@ -57,19 +56,8 @@ impl Exec<'_> {
                 continue;
             }
             self.check_trigger_depth()?;
-            limits::work(self.image.data(child.id).rows.len())?;
-            let children: Vec<i64> = self
-                .image
-                .data(child.id)
-                .rows
-                .iter()
-                .filter(|(_, row)| {
-                    foreign_key::child_values(&key, row).is_some_and(|theirs| {
-                        foreign_key::matches_parent(table, &columns, &theirs, old)
-                    })
-                })
-                .map(|(rowid, _)| *rowid)
-                .collect();
+            let data = self.image.data(child.id);
+            let children = foreign_key::child_rowids(data, &key, (table, &columns), old)?;
             if children.is_empty() {
                 continue;
             }
@@ -80,7 +68,7 @@ impl Exec<'_> {
                 ));
             }
             if let Some(tracing) = self.tracing.as_mut().filter(|_| !child.temporary) {
-                let rows = &self.image.data(child.id).rows;
+                let rows = self.image.data(child.id).rows();
                 for row in children.iter().filter_map(|rowid| rows.get(rowid)) {
                     tracing.traces.push(TraceEvent::Cascade(Cascade {
                         table: child.id.0,

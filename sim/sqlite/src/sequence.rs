@@ -44,7 +44,7 @@ impl Exec<'_> {
     fn sequence_entry(&self, table: &str) -> Option<(TableId, Option<(i64, i64)>)> {
         let sequences = self.image.schema.table_in(NAME, false)?.id;
         let is_match = |row: &Row| matches!(&row[0], Value::Text(name) if &**name == table);
-        let rows = &self.image.data(sequences).rows;
+        let rows = self.image.data(sequences).rows();
         let found = rows.iter().find(|(_, row)| is_match(row));
         let number = found.map(|(rowid, row)| (*rowid, as_int_truncated(&row[1])));
         Some((sequences, number))
@@ -69,8 +69,8 @@ impl Exec<'_> {
         if found.is_some_and(|(_, old)| old >= number) {
             return;
         }
-        let rows = &mut self.image.data_mut(sequences).rows;
-        let last = rows.last_key_value().map_or(0, |(rowid, _)| *rowid);
+        let rows = self.image.data_mut(sequences);
+        let last = rows.rows().last().map_or(0, |(rowid, _)| *rowid);
         let entry_rowid = found.map_or(last + 1, |(rowid, _)| rowid);
         let row = Row::from([Value::Text(table.name.clone()), Value::Int(number)]);
         rows.insert(entry_rowid, row);
@@ -81,15 +81,14 @@ impl Exec<'_> {
     pub(super) fn rename_sequence(&mut self, old: &str, new: &Arc<str>) {
         if let Some((sequences, Some((rowid, number)))) = self.sequence_entry(old) {
             let row = Row::from([Value::Text(Arc::clone(new)), Value::Int(number)]);
-            let rows = &mut self.image.data_mut(sequences).rows;
-            rows.insert(rowid, row);
+            self.image.data_mut(sequences).insert(rowid, row);
         }
     }
 
     /// Removes the entry of a dropped table.
     pub(super) fn drop_sequence(&mut self, table: &str) {
         if let Some((sequences, Some((rowid, _)))) = self.sequence_entry(table) {
-            self.image.data_mut(sequences).rows.remove(&rowid);
+            self.image.data_mut(sequences).remove(rowid);
         }
     }
 }

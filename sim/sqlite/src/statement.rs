@@ -20,7 +20,7 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::ddl::precheck;
 use crate::exec::Exec;
-use crate::foreign_key::{self, CheckTiming};
+use crate::foreign_key;
 use crate::image::{Image, Schema, is_temporary};
 use crate::session::{Lock, LockRequest};
 use crate::tracing::StatementTrace;
@@ -279,12 +279,9 @@ impl Sqlite {
         let result = result.and_then(|query_result| {
             let rejected = settings.foreign_keys
                 && !exec.writes.is_empty()
-                && foreign_key::adds_violations(
-                    &image,
-                    &exec.image,
-                    CheckTiming::Immediate,
-                    settings,
-                )?;
+                && exec
+                    .row_writes
+                    .add_violations(&image, &exec.image, settings)?;
             if rejected {
                 Err(foreign_key::violation_error())
             } else {

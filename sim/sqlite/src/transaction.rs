@@ -165,8 +165,8 @@ impl Sqlite {
             let is_numbered =
                 table.rowid_alias.is_none() && !table.without_rowid && table.indexes.is_empty();
             if is_numbered {
-                let rows = std::mem::take(&mut image.data_mut(table.id).rows);
-                image.data_mut(table.id).rows = (1..).zip(rows.into_values()).collect();
+                let data = image.data_mut(table.id);
+                *data = (1..).zip(data.rows().values().cloned()).collect();
             }
         }
         let state = self.session_mut(session);

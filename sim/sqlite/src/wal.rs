@@ -76,9 +76,10 @@ fn pages_written(before: &Image, after: &Image) -> Option<u32> {
     }
     for table in after.schema.tables.values() {
         let old = before.schema.tables.values().find(|old| old.id == table.id);
-        let rows = &after.data(table.id).rows;
+        let rows = after.data(table.id).rows();
         let bytes = rows.values().flat_map(|row| row.iter().map(value_size));
-        if bytes.sum::<usize>() + rows.len() * 8 > PAGE_FILL {
+        let room = PAGE_FILL.checked_sub(rows.size() * 8)?;
+        if bytes.sum::<usize>() > room {
             return None;
         }
         let Some(old) = old else {
@@ -89,7 +90,7 @@ fn pages_written(before: &Image, after: &Image) -> Option<u32> {
             return None;
         }
         pages += u32::try_from(table.indexes.len() - old.indexes.len()).ok()?;
-        let old_rows = &before.data(table.id).rows;
+        let old_rows = before.data(table.id).rows();
         if std::ptr::eq(old_rows, rows) {
             continue;
         }
@@ -102,7 +103,7 @@ fn pages_written(before: &Image, after: &Image) -> Option<u32> {
             let columns = columns?;
             let keys = |row: &Row| columns.iter().map(|c| row[*c].clone()).collect::<Vec<_>>();
             let touched = table.without_rowid
-                || old_rows.len() != rows.len()
+                || old_rows.size() != rows.size()
                 || old_rows
                     .iter()
                     .any(|(rowid, row)| rows.get(rowid).is_none_or(|new| keys(new) != keys(row)));

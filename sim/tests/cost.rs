@@ -1,0 +1,202 @@
+//! Tests that the shortcuts for large tables give the same results as the long way, with less work.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use proptest::prelude::*;
+use rowlock_engine::database::{Backtrack as _, Database as _, Engine, Progress, Request};
+use rowlock_engine::interrupt::{self, Watcher};
+use rowlock_explorer::{Explorer, Worker};
+use rowlock_model::verdict::Verdict;
+use rowlock_model::{Session as _, comparisons};
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
+use rowlock_postgres::Postgres;
+use rowlock_sqlite::Sqlite;
+
+#[derive(Default)]
+struct Polls(Cell<u64>);
+
+impl Watcher for Polls {
+    fn poll(&self, _: usize) -> Option<String> {
+        self.0.update(|count| count + 1);
+        None
+    }
+}
+
+/// Returns the work of `body`, as the number of times that it would have checked its limits.
+fn work(body: impl FnOnce()) -> u64 {
+    let polls = Rc::new(Polls::default());
+    let _guard = interrupt::watch(polls.clone());
+    body();
+    polls.0.get()
+}
+
+/// Returns the rows for a `VALUES` clause, with the numbers from 1 to `count` in place of `#`.
+fn rows(row: &str, count: u32) -> String {
+    Vec::from_iter((1..=count).map(|n| row.replace('#', &n.to_string()))).join(", ")
+}
+
+/// Returns the number of states of two processes that each run a statement on `count` rows.
+fn states<D: Engine + Clone>(db: &D, statements: [&'static str; 2], count: u32) -> u64 {
+    let setup = format!(
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (0, 0), {}",
+        rows("(#, 0)", count)
+    );
+    let mut explorer = Explorer::new(db.clone()).setup(&setup);
+    for (name, statement) in ["a", "b"].into_iter().zip(statements) {
+        explorer = explorer.process(name, move |mut worker: Worker| async move {
+            let mut session = worker.session();
+            session.execute(statement, &[]).await.expect("it succeeds");
+        });
+    }
+    let explorer = explorer.never("negative", "SELECT id FROM t WHERE n < 0");
+    let found = explorer.run().expect("the exploration runs");
+    assert!(matches!(found.verdict, Verdict::Holds), "{}", found.verdict);
+    found.counts.states
+}
+
+const UPDATE_ALL: &str = "UPDATE t SET n = n + 1";
+
+fn check_long_statements<D: Engine + Clone>(db: &D) {
+    // Each point is tried for the smaller tables, and the points are bisected for the larger ones.
+    for other in [
+        UPDATE_ALL,
+        "UPDATE t SET n = 5 WHERE id = 0",
+        "UPDATE t SET n = 5 WHERE id = 8",
+    ] {
+        let counts = [10, 13, 16, 19, 22].map(|count| states(db, [UPDATE_ALL, other], count));
+        let growth = Vec::from_iter(counts.array_windows().map(|[a, b]| b - a));
+        assert!(
+            growth.iter().all(|it| *it > 0 && *it == growth[0]),
+            "{other}: {counts:?}"
+        );
+    }
+    // There are four times as many states, and each has a statement that is four times as long.
+    let [small, large] = [20, 80].map(|count| work(|| _ = states(db, [UPDATE_ALL; 2], count)));
+    assert!(large < 25 * small, "{small}, {large}");
+}
+
+#[test]
+fn a_long_statement_on_postgres_keeps_its_preemptions_without_a_dry_run_for_each() {
+    check_long_statements(&Postgres::new(0));
+}
+
+#[test]
+fn a_long_statement_on_innodb_keeps_its_preemptions_without_a_dry_run_for_each() {
+    check_long_statements(&MySql::new(Flavor::MARIADB_11_8));
+}
+
+/// Tables with every kind of unique key and of foreign key.
+const KEYS: &str = "PRAGMA foreign_keys = ON;
+    CREATE TABLE p (id INTEGER PRIMARY KEY, a UNIQUE, b TEXT COLLATE NOCASE UNIQUE, c NUMERIC);
+    CREATE UNIQUE INDEX partial ON p (c, b COLLATE RTRIM) WHERE id % 2 = 0;
+    CREATE UNIQUE INDEX expression ON p (id / 2, c + 0);
+    CREATE TABLE c (id INT PRIMARY KEY, a REFERENCES p (a) ON DELETE CASCADE ON UPDATE CASCADE,
+        b REFERENCES p (b) ON DELETE SET NULL, c TEXT REFERENCES p) WITHOUT ROWID";
+
+/// Returns the statements that create those tables and give each of them `count` rows.
+fn filled_keys(count: u32) -> String {
+    format!(
+        "{KEYS}; INSERT INTO p VALUES {}; INSERT INTO c VALUES {}",
+        rows("(#, #, 'k#', #)", count),
+        rows("(#, #, 'K#', NULL)", count)
+    )
+}
+
+#[test]
+fn keys_on_sqlite_are_checked_without_a_scan() {
+    let run = |count: u32| {
+        let inserts = (1..=count).map(|n| format!("INSERT INTO c VALUES (-{n}, {n}, NULL, NULL);"));
+        let script = format!(
+            "{}; {} CREATE UNIQUE INDEX late ON p (c); UPDATE p SET a = -a;
+            INSERT INTO p SELECT * FROM p WHERE 1 ON CONFLICT (b) DO UPDATE SET c = -c; DELETE FROM p",
+            filled_keys(count),
+            String::from_iter(inserts)
+        );
+        let mut db = Sqlite::new(0);
+        let session = db.connect(None);
+        let progress = db.submit(session, &Request::Batch(script.into()));
+        assert!(
+            matches!(&progress, Progress::Done(it) if it.error().is_none()),
+            "{progress:?}"
+        );
+    };
+    let [small, large] = [50, 500].map(|count| work(|| run(count)));
+    assert!(large < 15 * small, "{small}, {large}");
+}
+
+/// Returns a random statement on the tables of [`KEYS`]. Its values are often equal in another spelling.
+fn statement_on_keys() -> impl Strategy<Value = String> {
+    let spellings = [
+        "#", "#.0", "#.5", "'#'", "'#.0'", "'k#'", "'K#'", "'k# '", "x'0#0#'", "NULL",
+    ];
+    let value = (prop::sample::select(spellings.to_vec()), 0..10u8)
+        .prop_map(|(spelling, n)| spelling.replace('#', &n.to_string()));
+    let forms = vec![
+        "INSERT INTO p VALUES (@, ?, ?, ?)",
+        "INSERT OR IGNORE INTO p VALUES (NULL, ?, ?, ?)",
+        "REPLACE INTO p VALUES (@, ?, ?, ?)",
+        "INSERT INTO p VALUES (NULL, ?, ?, ?) ON CONFLICT (b) DO UPDATE SET a = excluded.a",
+        "INSERT INTO c VALUES (@ + 20, ?, NULL, NULL)",
+        "INSERT INTO c VALUES (@ + 20, NULL, ?, ?)",
+        "UPDATE p SET a = ? WHERE id = @",
+        "UPDATE p SET b = ?, c = ? WHERE id = @",
+        "UPDATE OR FAIL p SET a = a + 1, c = ? WHERE id > @",
+        "UPDATE p SET id = @ + 20 WHERE id = @",
+        "UPDATE c SET c = ? WHERE id = @",
+        "UPDATE c SET b = ? WHERE id = @",
+        "DELETE FROM p WHERE id = @",
+        "CREATE UNIQUE INDEX late ON p (c)",
+        "DROP INDEX late",
+        "PRAGMA foreign_keys = OFF",
+        "PRAGMA foreign_keys = ON",
+        "SAVEPOINT s",
+        "ROLLBACK TO s",
+        "RELEASE s",
+    ];
+    let parts = (
+        prop::sample::select(forms),
+        prop::collection::vec((value, 1..20u8), 3),
+    );
+    parts.prop_map(|(form, values)| {
+        values.iter().fold(form.to_owned(), |sql, (value, id)| {
+            sql.replacen('?', value, 1)
+                .replacen('@', &id.to_string(), 1)
+        })
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: crate::sample_size(100),
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn keys_on_sqlite_agree_with_a_scan(
+        steps in prop::collection::vec((statement_on_keys(), prop::bool::weighted(0.2)), 40),
+    ) {
+        let run = || {
+            let mut db = Sqlite::new(0);
+            let session = db.connect(None);
+            db.submit(session, &Request::Batch(filled_keys(16).into()));
+            let step = |(sql, is_undone): &(String, bool)| {
+                let mark = db.mark();
+                let sql = format!("{sql}; PRAGMA foreign_key_check");
+                let outcome = (db.submit(session, &Request::Batch(sql.into())), db.fingerprint());
+                if *is_undone {
+                    db.undo_to(mark);
+                }
+                outcome
+            };
+            Vec::from_iter(steps.iter().map(step))
+        };
+        // While comparisons are recorded, the simulator scans the tables.
+        let mut scanned = Vec::new();
+        comparisons::track(|| scanned = run());
+        prop_assert_eq!(run(), scanned);
+    }
+}
