@@ -15,8 +15,10 @@
 //! Replacing the function discards its cached statements. That is no remedy if the function queries the row
 //! itself, because a call that waits there for the migration goes on with the old statements.
 
+use std::cell::LazyCell;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
+use std::sync::Arc;
 
 use rowlock_engine::discovery;
 use rowlock_engine::omission::Restriction;
@@ -86,19 +88,26 @@ pub(super) fn hash(value: &impl Hash) -> u128 {
     digest.finish128()
 }
 
-/// Returns the tables in which the column `name` has the type `ty`, but had another in the schema of the `setup`.
+/// Returns each table that has been altered since the `setup`, as it was then and as it is now.
+fn altered_tables<'s>(schema: &'s Schema, setup: &'s Schema) -> Vec<(&'s Table, &'s Table)> {
+    let altered = schema.tables.values().filter_map(|table| {
+        let old = setup.tables.get(&table.id)?;
+        (!Arc::ptr_eq(old, table)).then_some((&**old, &**table))
+    });
+    altered.collect()
+}
+
+/// Returns the `altered` tables in which the column `name` has the type `ty`, but had another.
 fn retyped_tables<'s>(
     name: &str,
     ty: Type,
-    schema: &'s Schema,
-    setup: &Schema,
+    altered: &[(&'s Table, &'s Table)],
 ) -> impl Iterator<Item = &'s Table> {
-    let tables = schema.tables.values().map(|table| &**table);
-    tables.filter(move |table| {
-        let old = setup.tables.get(&table.id);
-        let old = old.into_iter().flat_map(|old| &old.columns);
-        old.zip(&table.columns)
+    altered.iter().filter_map(move |(old, table)| {
+        let mut columns = old.columns.iter().zip(&table.columns);
+        columns
             .any(|(old, new)| *new.name == *name && new.declared.ty == ty && old.declared.ty != ty)
+            .then_some(*table)
     })
 }
 
@@ -113,6 +122,7 @@ pub(super) fn field_uses(
     let Some(statement) = &planned.cache_key else {
         return uses;
     };
+    let altered = LazyCell::new(|| altered_tables(schema, setup));
     for variable in &variables.list {
         let is_given = matches!(variable.kind, VariableKind::Value(..))
             || matches!(&*variable.name, "new" | "old");
@@ -134,7 +144,7 @@ pub(super) fn field_uses(
                 ty: hash(&ty),
                 name,
                 is_given,
-                is_retyped: retyped_tables(field, ty, schema, setup)
+                is_retyped: retyped_tables(field, ty, &altered)
                     .any(|table| can_be_source(table) && !invalidates(table)),
             });
         };

@@ -112,6 +112,7 @@ fn read_functions(run: &mut Execution<'_>) -> Result<Vec<Function>, Halt> {
         body: row[3].to_string(),
         arguments: names(row[4].to_string()),
         given_types: names(row[5].to_string()),
+        ..Function::default()
     });
     Ok(functions.collect())
 }

@@ -6,6 +6,7 @@
 //! the server analyzes it again after the table has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::Token::{self, Symbol};
@@ -78,14 +79,23 @@ pub(super) struct Function {
     /// The folded names of its arguments' types, and of the tables whose triggers call it. A polymorphic
     /// type is listed as `record`.
     pub(super) given_types: BTreeSet<String>,
+    /// The tokens of the body, once they have been needed.
+    pub(super) tokens: OnceLock<Option<Vec<Token>>>,
 }
 
 impl Function {
+    /// Returns the tokens of the body, or `None` if it cannot be split into tokens.
+    fn tokens(&self) -> Option<&[Token]> {
+        self.tokens
+            .get_or_init(|| tokenize(&self.body, Dialect::Postgres))
+            .as_deref()
+    }
+
     /// Returns whether the compiled function may keep the old type of a changed column. `tables` are the
     /// folded names of the tables that it reads, also through views and other functions.
     pub(super) fn depends_on(&self, change: &Change<'_>, tables: &BTreeSet<String>) -> bool {
-        tokenize(&self.body, Dialect::Postgres).is_none_or(|tokens| {
-            copies_type(&tokens, change.column) || self.reads_field(&tokens, change, tables)
+        self.tokens().is_none_or(|tokens| {
+            copies_type(tokens, change.column) || self.reads_field(tokens, change, tables)
         })
     }
 
@@ -93,8 +103,9 @@ impl Function {
     /// field. A caller that passes a row of the table has locked that table before the call.
     pub(super) fn may_wait_inside(&self, change: &Change<'_>, tables: &BTreeSet<String>) -> bool {
         !self.given_types.contains(&fold(&change.column.table))
-            && tokenize(&self.body, Dialect::Postgres)
-                .is_none_or(|tokens| self.reads_field(&tokens, change, tables))
+            && self
+                .tokens()
+                .is_none_or(|tokens| self.reads_field(tokens, change, tables))
     }
 
     /// Returns whether a statement among `tokens` reads the changed column as a field of a variable.
