@@ -24,7 +24,7 @@ use super::log::RunLog;
 use super::producer::Jobs;
 use super::sqlite::OnFile;
 use super::steps::Step;
-use super::tables::Tables;
+use super::tables::{FirstCopy, Tables};
 use crate::halt::Halt;
 use crate::proxy::connection::{Connection, Running, Unscheduled};
 use crate::proxy::database::Database;
@@ -139,6 +139,7 @@ impl<'a> Run<'a> {
         options: &'a EpisodeOptions<'a>,
         series: Series,
         since: i64,
+        first_copy: &mut FirstCopy,
     ) -> Result<Run<'a>, Halt> {
         let case = options.case;
         database
@@ -189,7 +190,7 @@ impl<'a> Run<'a> {
         let (tables, rows) = if let Some(file) = &mut file {
             (None, file.rows(&mut execution)?)
         } else {
-            let tables = Tables::read(database)?;
+            let tables = Tables::read(database, first_copy)?;
             let rows = tables.rows().collect();
             (Some(RefCell::new(tables)), rows)
         };

@@ -1,7 +1,8 @@
 //! Finds the rows that have been committed on PostgreSQL, by comparing the tables with a copy.
 //!
 //! Triggers or logical decoding would change the database under test. The comparison only reads it, and fetches only the
-//! row versions that are new. Its cost still grows with the size of the tables.
+//! row versions that are new. It does not query a table that has never had a row, and the runs of a series share their
+//! first copy. Its cost still grows with the number of rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,16 +20,35 @@ use crate::proxy::dbms::DbmsInfo;
 const VERSION: &str = "concat(t.tableoid, t.ctid, t.xmin)";
 
 /// A table that exists, with the copy of its rows.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Watched {
     /// Its index among the [tables](Tables::known) that have ever existed.
     number: usize,
     /// The SQL that names it in a `FROM` clause.
     item: String,
+    /// Its OID, if it is an ordinary table, which has no rows unless its own file has pages.
+    heap: Option<i64>,
     /// Its row of [`DbmsInfo::data_version`] when it was last copied.
     fingerprint: Vec<Value>,
     /// The rows by their [versions](VERSION).
     rows: BTreeMap<String, Row>,
+}
+
+impl Watched {
+    /// Returns the OID of the table if it has been copied as empty, and must get a page before it can change.
+    fn empty_heap(&self) -> Option<i64> {
+        self.heap
+            .filter(|_| self.rows.is_empty() && !self.fingerprint.is_empty())
+    }
+}
+
+/// The copy that an earlier run has made at its start. Every run starts from the same template, so the next one only
+/// needs to verify it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct FirstCopy {
+    known: Vec<RecordedTable>,
+    watched: Vec<Watched>,
+    catalog: Vec<Value>,
 }
 
 /// A copy of the committed rows of one run.
@@ -43,6 +63,8 @@ pub(super) struct Tables {
     snapshot: Option<Value>,
     /// The fingerprint of `pg_class` when the tables were last listed.
     catalog: Vec<Value>,
+    /// The tables whose fingerprints the prepared statement of the session returns.
+    prepared: Vec<String>,
 }
 
 /// Describes how the `removed` versions of a table's rows have become the `added` ones. Two versions belong to one row if
@@ -82,17 +104,28 @@ pub(super) fn pair(
 }
 
 impl Tables {
-    /// Copies the tables of `database`.
-    pub(super) fn read(database: &Database) -> Result<Tables, Halt> {
+    /// Copies the tables of `database`, beginning with the `first` copy of an earlier run, which is then replaced.
+    pub(super) fn read(database: &Database, first: &mut FirstCopy) -> Result<Tables, Halt> {
+        let FirstCopy {
+            known,
+            watched,
+            catalog,
+        } = std::mem::take(first);
         let mut tables = Tables {
             session: database.connect_observer()?,
             info: database.dbms.info(),
-            known: Vec::new(),
-            watched: Vec::new(),
+            known,
+            watched,
             snapshot: None,
-            catalog: Vec::new(),
+            catalog,
+            prepared: Vec::new(),
         };
         tables.compare()?;
+        *first = FirstCopy {
+            known: tables.known.clone(),
+            watched: tables.watched.clone(),
+            catalog: tables.catalog.clone(),
+        };
         Ok(tables)
     }
 
@@ -143,8 +176,9 @@ impl Tables {
             self.list()?;
             self.catalog = catalog;
         }
-        let items = Vec::from_iter(self.watched.iter().map(|table| table.item.clone()));
-        let (fingerprints, result) = match self.fingerprints(&items) {
+        let suspects = self.may_have_changed();
+        let items = Vec::from_iter(suspects.iter().map(|at| self.watched[*at].item.clone()));
+        let (fingerprints, result) = match self.repeated_fingerprints(&items) {
             Ok(all) => (Vec::from_iter(all.into_iter().map(Some)), Ok(())),
             // One locked table must not hide the changes of the others.
             Err(error) => {
@@ -154,7 +188,7 @@ impl Tables {
                 (each.collect(), Err(error))
             }
         };
-        for (at, fingerprint) in fingerprints.into_iter().enumerate() {
+        for (at, fingerprint) in suspects.into_iter().zip(fingerprints) {
             if let Some(fingerprint) = fingerprint.filter(|it| *it != self.watched[at].fingerprint)
             {
                 changes.extend(self.copy(at)?);
@@ -165,12 +199,52 @@ impl Tables {
         result
     }
 
+    /// Returns the indexes of the watched tables, except those that are still without a page.
+    fn may_have_changed(&mut self) -> Vec<usize> {
+        let heaps = self.watched.iter().filter_map(Watched::empty_heap);
+        let heaps = Vec::from_iter(heaps.map(|oid| oid.to_string())).join(",");
+        let sql = format!(
+            "SELECT heap::int8 FROM pg_catalog.unnest('{{{heaps}}}'::oid[]) AS heap \
+            WHERE pg_catalog.pg_relation_size(heap) > 0"
+        );
+        let all = 0..self.watched.len();
+        // If a table is locked, or the connection is lost, the fingerprints meet the same error.
+        let Ok(filled) = self.session.query(&sql, &[]) else {
+            return all.collect();
+        };
+        let filled = BTreeSet::from_iter(filled.rows.iter().filter_map(|row| row[0].as_int()));
+        all.filter(|at| {
+            self.watched[*at]
+                .empty_heap()
+                .is_none_or(|oid| filled.contains(&oid))
+        })
+        .collect()
+    }
+
     /// Returns a value for each of the tables `items` that changes whenever its rows do.
     fn fingerprints(&mut self, items: &[String]) -> Result<Vec<Vec<Value>>, DbError> {
+        self.query_fingerprints(&(self.info.data_version)(items))
+    }
+
+    /// Like [`fingerprints`](Self::fingerprints), but the server plans the query only once for the same `items`.
+    fn repeated_fingerprints(&mut self, items: &[String]) -> Result<Vec<Vec<Value>>, DbError> {
         if items.is_empty() {
             return Ok(Vec::new());
         }
-        let found = self.session.query(&(self.info.data_version)(items), &[])?;
+        if self.prepared != items {
+            self.prepared.clear();
+            let query = (self.info.data_version)(items);
+            self.session.query(
+                &format!("DEALLOCATE ALL; PREPARE fingerprints AS {query}"),
+                &[],
+            )?;
+            self.prepared = items.to_vec();
+        }
+        self.query_fingerprints("EXECUTE fingerprints")
+    }
+
+    fn query_fingerprints(&mut self, sql: &str) -> Result<Vec<Vec<Value>>, DbError> {
+        let found = self.session.query(sql, &[])?;
         Ok(found.rows.iter().map(|row| row[1..].to_vec()).collect())
     }
 
@@ -201,6 +275,7 @@ impl Tables {
             self.watched.push(Watched {
                 number,
                 item: row[1].to_string(),
+                heap: row[2].as_int(),
                 fingerprint: Vec::new(),
                 rows: copy
                     .map(|table| std::mem::take(&mut table.rows))
@@ -264,7 +339,53 @@ impl Drop for Tables {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::Dialect;
+
     use super::*;
+    use crate::{Sandbox, Target, server};
+
+    #[test]
+    fn a_table_is_not_scanned_until_it_has_had_a_row() {
+        let installed = server::installed();
+        if installed.iter().all(|it| it.dialect != Dialect::Postgres) {
+            // The tests in `tests/servers` list the missing server, or fail if it is required.
+            return;
+        }
+        let database = Database::open(&Target::Postgres, Sandbox::On).unwrap();
+        let schema = "CREATE TABLE job AS SELECT 1 AS id; CREATE TABLE late (id int); CREATE TABLE unused (id int);
+            CREATE TABLE parted (id int) PARTITION BY LIST (id); CREATE TABLE part PARTITION OF parted DEFAULT";
+        let setup = || database.dbms.run_script(&database.runtime, schema);
+        let mut first = FirstCopy::default();
+        for run in 0..2 {
+            database.dbms.reset(&database, &setup, true).unwrap();
+            let mut tables = Tables::read(&database, &mut first).unwrap();
+            assert!(tables.rows().map(|(_, rows)| rows.len()).eq([1, 0, 0, 0]));
+            let mut writer = database.connect_observer().unwrap();
+            for (sql, changed) in [
+                ("UPDATE job SET id = 2", &["job"][..]),
+                ("BEGIN; INSERT INTO late VALUES (1)", &[]),
+                ("COMMIT", &["late"]),
+                ("DELETE FROM late", &["late"]),
+                ("INSERT INTO parted VALUES (1)", &["parted"]),
+            ] {
+                writer.query(sql, &[]).unwrap();
+                let changes = tables.compare().unwrap().changes;
+                let names = changes
+                    .iter()
+                    .map(|it| &*tables.known[it.table as usize].name);
+                assert_eq!(Vec::from_iter(names), changed, "{sql}");
+            }
+            let sql = "SELECT pg_stat_get_numscans(oid) + pg_stat_get_xact_numscans(oid) \
+                FROM pg_class WHERE relname = 'unused'";
+            let scans = tables.session.query(sql, &[]).unwrap();
+            assert_eq!(scans.scalar() == Some(&Value::Int(0)), run > 0);
+
+            writer.query("DELETE FROM job", &[]).unwrap();
+            writer.query("BEGIN; LOCK TABLE unused", &[]).unwrap();
+            let comparison = tables.compare().unwrap();
+            assert!(comparison.has_locked_table && comparison.changes.len() == 1);
+        }
+    }
 
     fn pairs(key: &[usize], removed: &[[i64; 2]], added: &[[i64; 2]]) -> Vec<[Option<i64>; 2]> {
         let rows = |rows: &[[i64; 2]]| rows.iter().map(|row| row.map(Value::Int).into()).collect();

@@ -25,6 +25,7 @@ use super::producer::can_commit_late;
 use super::run::{Run, Traits};
 use super::sqlite::examine_file;
 use super::steps::Step;
+use super::tables::FirstCopy;
 use crate::halt::{Halt, ProxyError, check_interrupt};
 use crate::proxy::database::{Database, EpisodeStart};
 use crate::proxy::execution::Execution;
@@ -41,6 +42,7 @@ pub(super) struct ProxyTestbed<'a> {
     /// The runs that have ended since the last call of `forget`.
     logs: Vec<RunLog>,
     traits: Traits,
+    first_copy: FirstCopy,
     /// The catalog and the initial results of the properties' queries, if the case has such a query.
     initial_state: Option<InitialState>,
     /// The names of the `sometimes` properties that have occurred in the runs that have ended.
@@ -79,6 +81,7 @@ impl<'a> ProxyTestbed<'a> {
             run: None,
             logs: Vec::new(),
             traits: Traits::default(),
+            first_copy: FirstCopy::default(),
             initial_state: None,
             occurred: BTreeSet::new(),
             counts: Counts::default(),
@@ -204,7 +207,13 @@ impl Testbed for ProxyTestbed<'_> {
         let begun = self.postponed.take().map_or(Ok(()), Err).and_then(|()| {
             check_interrupt(self.options.interrupt)?;
             examine_file(self.database, self.options, self.series, self.start.micros)?;
-            Run::begin(self.database, self.options, self.series, self.start.micros)
+            Run::begin(
+                self.database,
+                self.options,
+                self.series,
+                self.start.micros,
+                &mut self.first_copy,
+            )
         });
         let mut run = begun.map_err(ProxyTestbed::error)?;
         run.traits = std::mem::take(&mut self.traits);

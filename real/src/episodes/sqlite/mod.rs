@@ -33,6 +33,7 @@ use super::EpisodeOptions;
 use super::effects::timeless_hash;
 use super::run::Run;
 use super::steps::Step;
+use crate::episodes::tables::FirstCopy;
 use crate::halt::Halt;
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
@@ -133,7 +134,7 @@ pub(super) fn examine_file(
     since: i64,
 ) -> Result<(), Halt> {
     while let Some(dbms) = database.dbms.file().filter(|it| !it.is_examined.get()) {
-        let mut run = Run::begin(database, options, series, since)?;
+        let mut run = Run::begin(database, options, series, since, &mut FirstCopy::default())?;
         let followed = run.follow_until_file_is_used();
         // A wrong file may have caused any error.
         match run

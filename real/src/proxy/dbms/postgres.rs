@@ -63,11 +63,13 @@ const INFO: DbmsInfo = DbmsInfo {
         current_setting('server_version_num'), current_user::text, current_database()::text",
     databases: "SELECT datname::text FROM pg_catalog.pg_database WHERE oid >= 16384",
     // To pause statements, Rowlock may have renamed a table to `rowlock_gated_NAME`, and put a view
-    // in its place. This query reports the original name.
+    // in its place. This query reports the original name. Its third column is the OID of a table
+    // whose rows are in its own file.
     tables: "
         SELECT CASE WHEN pg_table_is_visible(oid) THEN '' ELSE relnamespace::regnamespace || '.' END
                 || regexp_replace(relname, '^rowlock_gated_', ''),
-            CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass
+            CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass,
+            CASE WHEN relkind = 'r' AND relam = (SELECT oid FROM pg_am WHERE amname = 'heap') THEN oid::int8 END
         FROM pg_class
         WHERE relkind IN ('r', 'p') AND oid >= 16384 AND relpersistence <> 't' AND NOT relispartition
         ORDER BY 1",
