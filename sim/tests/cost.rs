@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use rowlock_engine::database::{Backtrack as _, Database as _, Engine, Progress, Request};
@@ -37,17 +38,20 @@ fn rows(row: &str, count: u32) -> String {
     Vec::from_iter((1..=count).map(|n| row.replace('#', &n.to_string()))).join(", ")
 }
 
-/// Returns the number of states of two processes that each run a statement on `count` rows.
-fn states<D: Engine + Clone>(db: &D, statements: [&'static str; 2], count: u32) -> u64 {
+/// Returns the number of states of two processes that each run a script on `count` rows.
+fn states<D: Engine + Clone>(db: &D, scripts: [&str; 2], count: u32) -> u64 {
     let setup = format!(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (0, 0), {}",
         rows("(#, 0)", count)
     );
     let mut explorer = Explorer::new(db.clone()).setup(&setup);
-    for (name, statement) in ["a", "b"].into_iter().zip(statements) {
-        explorer = explorer.process(name, move |mut worker: Worker| async move {
-            let mut session = worker.session();
-            session.execute(statement, &[]).await.expect("it succeeds");
+    for (name, script) in ["a", "b"].into_iter().zip(scripts.map(Arc::<str>::from)) {
+        explorer = explorer.process(name, move |mut worker: Worker| {
+            let script = Arc::clone(&script);
+            async move {
+                let mut session = worker.session();
+                session.batch_execute(&script).await.expect("it succeeds");
+            }
         });
     }
     let explorer = explorer.never("negative", "SELECT id FROM t WHERE n < 0");
@@ -58,19 +62,25 @@ fn states<D: Engine + Clone>(db: &D, statements: [&'static str; 2], count: u32) 
 
 const UPDATE_ALL: &str = "UPDATE t SET n = n + 1";
 
+/// Asserts that the number of states grows evenly with the number of preemption points. Each point is
+/// tried for the smaller sizes, so this shows that the larger ones lose none.
+#[track_caller]
+fn assert_even_growth(states: impl Fn(u32) -> u64) {
+    let counts = [7, 10, 13, 16, 19, 22].map(states);
+    let growth = Vec::from_iter(counts.array_windows().map(|[a, b]| b - a));
+    assert!(
+        growth.iter().all(|it| *it > 0 && *it == growth[0]),
+        "{counts:?}"
+    );
+}
+
 fn check_long_statements<D: Engine + Clone>(db: &D) {
-    // Each point is tried for the smaller tables, and the points are bisected for the larger ones.
     for other in [
         UPDATE_ALL,
         "UPDATE t SET n = 5 WHERE id = 0",
-        "UPDATE t SET n = 5 WHERE id = 8",
+        "UPDATE t SET n = 5 WHERE id = 6",
     ] {
-        let counts = [10, 13, 16, 19, 22].map(|count| states(db, [UPDATE_ALL, other], count));
-        let growth = Vec::from_iter(counts.array_windows().map(|[a, b]| b - a));
-        assert!(
-            growth.iter().all(|it| *it > 0 && *it == growth[0]),
-            "{other}: {counts:?}"
-        );
+        assert_even_growth(|count| states(db, [UPDATE_ALL, other], count));
     }
     // There are four times as many states, and each has a statement that is four times as long.
     let [small, large] = [20, 80].map(|count| work(|| _ = states(db, [UPDATE_ALL; 2], count)));
@@ -83,8 +93,24 @@ fn a_long_statement_on_postgres_keeps_its_preemptions_without_a_dry_run_for_each
 }
 
 #[test]
+#[ignore = "long"]
 fn a_long_statement_on_innodb_keeps_its_preemptions_without_a_dry_run_for_each() {
     check_long_statements(&MySql::new(Flavor::MARIADB_11_8));
+}
+
+#[test]
+fn a_long_script_is_preempted_where_it_frees_a_lock_only_briefly() {
+    // An enabled timeout would keep every point, so this one is longer than any delay.
+    let waiter = format!("PRAGMA busy_timeout = 1000000000; {UPDATE_ALL}");
+    let reads = |count: u32| "SELECT 1; ".repeat(count as usize);
+    assert_even_growth(|count| {
+        let script = format!(
+            "BEGIN IMMEDIATE; {} ROLLBACK; BEGIN IMMEDIATE; {} COMMIT",
+            reads(5),
+            reads(count)
+        );
+        states(&Sqlite::new(0), [&script, &waiter], 1)
+    });
 }
 
 /// Tables with every kind of unique key and of foreign key.

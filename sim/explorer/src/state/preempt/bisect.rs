@@ -1,39 +1,33 @@
 //! Examines the preemption points of a long statement without trying each of them.
 //!
 //! Trying a point repeats the statement up to that point, so trying all of them takes quadratic
-//! time. But the work before a point includes the work before every earlier point. Once that work
-//! conflicts with something, it also does at all later points, so a bisection can find the change.
+//! time. Within a single statement, a prefix that matters is followed only by others that do:
+//!
+//! * A footprint only grows. It keeps an access whose effect has been undone, such as the lock on a
+//!   row that has turned out not to match. It is compared with the whole steps of other sessions,
+//!   which are the same for every point, and never with the rest of the statement.
+//! * A commit and a move of the clock cannot be taken back.
+//! * A session that has been woken stays ready. A lock that is released in the middle of a
+//!   statement is handed to its waiter, so the statement cannot take it back.
+//!
+//! The last reason does not hold between statements. The waiters for SQLite's file locks and for
+//! MySQL's global read lock are ready only while the lock is free, and the next statement can take
+//! it again. Each point is therefore tried if a step goes on to another statement, whether of a
+//! script, a function or a trigger.
 
-/// Returns the last point below `end` that `exists`, given that the point `known` does.
-pub(super) fn last_point(mut known: u16, mut end: u16, mut exists: impl FnMut(u16) -> bool) -> u16 {
+/// Returns the last point below `end` for which `holds` is true. It must be true for the point
+/// `known`, and stay false once it has become false.
+pub(super) fn last_point(mut known: u16, mut end: u16, mut holds: impl FnMut(u16) -> bool) -> u16 {
     while end - known > 1 {
         // An early point is cheaper to try, and most statements have far fewer points than `end`.
         let point = known + known.clamp(1, (end - known) / 2);
-        if exists(point) {
+        if holds(point) {
             known = point;
         } else {
             end = point;
         }
     }
     known
-}
-
-/// Appends the points after `from`, up to and including `to`, for which `matters` is true. Both
-/// ends come with their own answers. The points between two equal answers get that answer too.
-pub(super) fn select(
-    from: (u16, bool),
-    to: (u16, bool),
-    matters: &mut impl FnMut(u16) -> bool,
-    out: &mut Vec<u16>,
-) {
-    if from.1 != to.1 && to.0 - from.0 > 1 {
-        let point = from.0.midpoint(to.0);
-        let middle = (point, matters(point));
-        select(from, middle, matters, out);
-        select(middle, to, matters, out);
-    } else if to.1 {
-        out.extend(from.0 + 1..=to.0);
-    }
 }
 
 #[cfg(test)]
@@ -52,24 +46,6 @@ mod tests {
             };
             assert_eq!(last_point(3, end, exists), count);
             assert!(tries <= 2 * count.ilog2() + 1, "{tries} for {count}");
-        }
-    }
-
-    #[test]
-    fn selection_agrees_with_trying_each_point() {
-        for change in 0..=301 {
-            for rises in [true, false] {
-                let answer = |point| (point >= change) == rises;
-                let mut tries = 0;
-                let mut matters = |point| {
-                    tries += 1;
-                    answer(point)
-                };
-                let mut found = Vec::new();
-                select((3, answer(3)), (300, answer(300)), &mut matters, &mut found);
-                assert_eq!(found, Vec::from_iter((4..=300).filter(|it| answer(*it))));
-                assert!(tries <= 9, "{tries}");
-            }
         }
     }
 }

@@ -14,14 +14,15 @@ mod bisect;
 
 use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, Response, ServerEvent};
 use rowlock_engine::interrupt;
-use rowlock_model::preemption::{PauseAt, PausePoint, PointKind};
+use rowlock_model::preemption::{PauseAt, PausePoint, PointKind, PreemptionPoint};
 use rowlock_model::schedule::{Choice, Run, SessionId};
 
+use self::bisect::last_point;
 use super::global::{ClientState, GlobalState};
 use super::trie::{Action, NodeId};
 
-/// The greatest number of points of a statement that are all tried. A statement with more is *long*,
-/// and its points are examined by [bisection](bisect).
+/// The greatest number of points of a statement that are all tried. A single statement with more is
+/// *long*, and its points are examined by [bisection](bisect).
 const SHORT_POINTS_MAX: u16 = 16;
 
 /// The number of points that are tried before a dry run is spent on asking whether the statement is
@@ -128,23 +129,27 @@ impl GlobalState {
 
     /// Returns the points of a long statement, after its first ones, whose prefix `matters`.
     fn later_points(&mut self, long: &Candidate, matters: impl Fn(&DryRun) -> bool) -> Vec<u16> {
-        let mut points = Vec::new();
-        let first = (FIRST_POINTS, long.prefixes.last().is_some_and(&matters));
-        if !first.1 && !matters(&long.whole) {
-            return points;
+        let first_matters = long.prefixes.last().is_some_and(&matters);
+        // A later prefix does part of what the whole does, and then pauses as the first ones do.
+        if !first_matters && !matters(&long.whole) {
+            return Vec::new();
         }
-        let mut up_to = |point| self.dry_run(&long.step, Some(PauseAt::Nth(point)));
-        let exists = |point| interrupt::check().is_ok() && up_to(point).is_preempted;
-        let count = bisect::last_point(SHORT_POINTS_MAX + 1, PauseAt::TABLE_LOCKS_AFTER, exists);
-        let mut matters_at = |point| interrupt::check().is_ok() && matters(&up_to(point));
-        bisect::select(
-            first,
-            (count, matters_at(count)),
-            &mut matters_at,
-            &mut points,
-        );
+        let mut prefix = |point| {
+            interrupt::check().ok()?;
+            Some(self.dry_run(&long.step, Some(PauseAt::Nth(point)))).filter(|it| it.is_preempted)
+        };
+        let end = PauseAt::TABLE_LOCKS_AFTER;
+        let last = last_point(SHORT_POINTS_MAX + 1, end, |it| prefix(it).is_some());
+        let mut is_omitted = |point| prefix(point).is_some_and(|it| !matters(&it));
+        let last_omitted = if first_matters {
+            FIRST_POINTS
+        } else if is_omitted(last) {
+            last
+        } else {
+            last_point(FIRST_POINTS, last, is_omitted)
+        };
         interrupt::attribute(|| self.describe_run(long.run));
-        points
+        Vec::from_iter(last_omitted + 1..=last)
     }
 
     /// Returns whether the choice `other` may have a different effect if a statement of `process`
@@ -166,17 +171,20 @@ impl GlobalState {
     /// each point and undoing that. Returns `None` if `run` executes nothing on the server.
     fn candidate(&mut self, run: Run) -> Option<Candidate> {
         let step = self.server_step(run)?;
-        let mut up_to = |point| self.dry_run(&step, Some(PauseAt::Nth(point)));
         let mut prefixes = Vec::new();
         let mut point = 1;
         let (whole, is_long) = loop {
-            let dry_run = up_to(point);
+            // A statement can have more points than a choice can name.
+            let at = (point < PauseAt::TABLE_LOCKS_AFTER).then_some(PauseAt::Nth(point));
+            let dry_run = self.dry_run(&step, at);
             if !dry_run.is_preempted || interrupt::check().is_err() {
                 break (dry_run, false);
             }
             prefixes.push(dry_run);
-            if point == FIRST_POINTS && up_to(SHORT_POINTS_MAX + 1).is_preempted {
-                break (self.dry_run_to_end(&step), true);
+            if point == FIRST_POINTS
+                && let Some(whole) = self.whole_if_long(&step)
+            {
+                break (whole, true);
             }
             point += 1;
         };
@@ -192,15 +200,19 @@ impl GlobalState {
         })
     }
 
-    /// Runs all of a step. The server is still asked to look for preemption points, so that the
-    /// footprint includes what it reads in order to find them.
-    fn dry_run_to_end(&mut self, step: &ServerStep) -> DryRun {
-        let dry_run = self.dry_run(step, Some(PauseAt::Nth(PauseAt::TABLE_LOCKS_AFTER)));
-        if dry_run.is_preempted {
-            // The statement has more points than a choice can name.
-            return self.dry_run(step, None);
+    /// Returns the effects of running all of a step, if it is a single statement with many points.
+    fn whole_if_long(&mut self, step: &ServerStep) -> Option<DryRun> {
+        let beyond_short = PauseAt::Nth(SHORT_POINTS_MAX + 1);
+        if !self.dry_run(step, Some(beyond_short)).is_preempted {
+            return None;
         }
-        dry_run
+        let next_statement = PauseAt::Point(PreemptionPoint {
+            kind: PointKind::Statement,
+            object: "".into(),
+            locks: None,
+            occurrence: 1,
+        });
+        Some(self.dry_run(step, Some(next_statement))).filter(|it| !it.is_preempted)
     }
 
     /// Returns the preemption points at which a step has taken one table lock and is about to take
@@ -282,7 +294,7 @@ impl GlobalState {
             db.begin_footprint();
         }
         // The whole of a long statement stands for its prefixes, so its events are needed too.
-        let is_whole = matches!(at, None | Some(PauseAt::Nth(PauseAt::TABLE_LOCKS_AFTER)));
+        let is_long = matches!(at, Some(PauseAt::Point(_)));
         let (session, progress) = step.run(db, at);
         let mut footprint = Footprint::default();
         if self.config.prunes_preemptions {
@@ -290,7 +302,7 @@ impl GlobalState {
             db.end_footprint();
         }
         let mut events = Vec::new();
-        if progress == Progress::Paused || is_whole {
+        if progress == Progress::Paused || is_long {
             db.pending(&mut events);
         }
         // A session that waits for the pooler is paused too, but cannot continue by itself.
