@@ -35,7 +35,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Returns the OID of the table if it has been copied as empty, and must get a page before it can change.
+    /// Returns the OID of an ordinary table that has been copied as empty. Its copy is correct as long as it has no page.
     fn empty_heap(&self) -> Option<i64> {
         self.heap
             .filter(|_| self.rows.is_empty() && !self.fingerprint.is_empty())
@@ -104,7 +104,7 @@ pub(super) fn pair(
 }
 
 impl Tables {
-    /// Copies the tables of `database`, beginning with the `first` copy of an earlier run, which is then replaced.
+    /// Copies the tables of `database`. It fetches only what differs from `first`, and then updates that for the next run.
     pub(super) fn read(database: &Database, first: &mut FirstCopy) -> Result<Tables, Halt> {
         let FirstCopy {
             known,
@@ -201,13 +201,16 @@ impl Tables {
 
     /// Returns the indexes of the watched tables, except those that are still without a page.
     fn may_have_changed(&mut self) -> Vec<usize> {
+        let all = 0..self.watched.len();
         let heaps = self.watched.iter().filter_map(Watched::empty_heap);
         let heaps = Vec::from_iter(heaps.map(|oid| oid.to_string())).join(",");
+        if heaps.is_empty() {
+            return all.collect();
+        }
         let sql = format!(
             "SELECT heap::int8 FROM pg_catalog.unnest('{{{heaps}}}'::oid[]) AS heap \
             WHERE pg_catalog.pg_relation_size(heap) > 0"
         );
-        let all = 0..self.watched.len();
         // If a table is locked, or the connection is lost, the fingerprints meet the same error.
         let Ok(filled) = self.session.query(&sql, &[]) else {
             return all.collect();
@@ -361,24 +364,37 @@ mod tests {
             let mut tables = Tables::read(&database, &mut first).unwrap();
             assert!(tables.rows().map(|(_, rows)| rows.len()).eq([1, 0, 0, 0]));
             let mut writer = database.connect_observer().unwrap();
-            for (sql, changed) in [
-                ("UPDATE job SET id = 2", &["job"][..]),
-                ("BEGIN; INSERT INTO late VALUES (1)", &[]),
-                ("COMMIT", &["late"]),
-                ("DELETE FROM late", &["late"]),
-                ("INSERT INTO parted VALUES (1)", &["parted"]),
-            ] {
+            let mut assert_changes = |tables: &mut Tables, sql: &str, changed: &[&str]| {
                 writer.query(sql, &[]).unwrap();
                 let changes = tables.compare().unwrap().changes;
                 let names = changes
                     .iter()
                     .map(|it| &*tables.known[it.table as usize].name);
                 assert_eq!(Vec::from_iter(names), changed, "{sql}");
+            };
+            for (sql, changed) in [
+                ("UPDATE job SET id = 2", &["job"][..]),
+                ("BEGIN; INSERT INTO late VALUES (1)", &[]),
+                ("COMMIT", &["late"]),
+                ("DELETE FROM late", &["late"]),
+                ("VACUUM late", &[]),
+                ("INSERT INTO late VALUES (2)", &["late"]),
+                ("INSERT INTO parted VALUES (1)", &["parted"]),
+            ] {
+                assert_changes(&mut tables, sql, changed);
             }
             let sql = "SELECT pg_stat_get_numscans(oid) + pg_stat_get_xact_numscans(oid) \
                 FROM pg_class WHERE relname = 'unused'";
             let scans = tables.session.query(sql, &[]).unwrap();
             assert_eq!(scans.scalar() == Some(&Value::Int(0)), run > 0);
+
+            for sql in [
+                "TRUNCATE late",
+                "DROP TABLE late; CREATE TABLE late AS SELECT 3 AS id",
+                "ALTER TABLE late RENAME TO early; CREATE TABLE late (LIKE early); TRUNCATE early",
+            ] {
+                assert_changes(&mut tables, sql, &["late"]);
+            }
 
             writer.query("DELETE FROM job", &[]).unwrap();
             writer.query("BEGIN; LOCK TABLE unused", &[]).unwrap();

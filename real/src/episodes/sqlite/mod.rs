@@ -33,7 +33,7 @@ use super::EpisodeOptions;
 use super::effects::timeless_hash;
 use super::run::Run;
 use super::steps::Step;
-use crate::episodes::tables::FirstCopy;
+use super::tables::FirstCopy;
 use crate::halt::Halt;
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
