@@ -372,7 +372,7 @@ pub(super) fn duplicate_error(table: &Table, index: Option<&Index>) -> DbError {
     }
 }
 
-/// Returns a hash on which keys agree if [`compare_keys`] finds them equal.
+/// Returns the hash of a key. Keys that [`compare_keys`] finds equal have the same hash.
 fn index_key_hash(keys: &[Value]) -> u64 {
     key_hash(keys.iter().map(|value| (value, Affinity::Blob)))
 }

@@ -207,8 +207,8 @@ pub(super) fn adds_violations(
     Ok(count_violations(after, timing, settings)? > count_violations(before, timing, settings)?)
 }
 
-/// The rows that a statement has written, which can show that it has added no violation without a
-/// count of all violations.
+/// The rows that a statement has written. If it has removed no parent and stored no orphan, it has
+/// added no violation, and the violations need not be counted.
 #[derive(Debug, Default)]
 pub(super) struct RowWrites {
     /// The rowids of the rows that it has stored in tables with foreign keys.
@@ -218,8 +218,8 @@ pub(super) struct RowWrites {
 }
 
 impl RowWrites {
-    /// Records a write that has removed a row from `table` if `removes` is set, and has stored one with
-    /// the rowid `stored`.
+    /// Records a write to `table`. `removes` is whether it has deleted or replaced a row, and `stored`
+    /// is the rowid of the row that it has stored, if any.
     pub(super) fn record(&mut self, table: &Table, removes: bool, stored: Option<i64>) {
         if removes {
             self.shrunk.insert(table.id);
@@ -231,7 +231,7 @@ impl RowWrites {
 
     /// Returns whether the statement, which has turned `before` into `after`, has added a violation of
     /// an immediate constraint.
-    pub(super) fn add_violations(
+    pub(super) fn adds_violations(
         &self,
         before: &Image,
         after: &Image,

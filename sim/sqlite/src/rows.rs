@@ -130,8 +130,8 @@ impl TableData {
         }
     }
 
-    /// Returns, in the order of their rowids, some rows that include all whose key has the hash
-    /// `wanted`. `key_of` computes the key of a row according to `definition`.
+    /// Returns the rows whose key has the hash `wanted`, and possibly others, in the order of their
+    /// rowids. `key_of` computes the key of a row according to `definition`.
     pub(super) fn candidates<E: From<DbError>>(
         &self,
         definition: &KeyDefinition,

@@ -281,7 +281,7 @@ impl Sqlite {
                 && !exec.writes.is_empty()
                 && exec
                     .row_writes
-                    .add_violations(&image, &exec.image, settings)?;
+                    .adds_violations(&image, &exec.image, settings)?;
             if rejected {
                 Err(foreign_key::violation_error())
             } else {
