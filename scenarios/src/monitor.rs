@@ -3,10 +3,12 @@
 //! A process emits a [`PropertyEvent`] and the monitor counts it. Counters saturate just above the
 //! property's threshold, so that loops reach a finite number of states.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_model::{Row, Value};
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::scenario::{Case, EventTest, Test, When};
 use crate::script::PropertyEvent;
@@ -24,16 +26,23 @@ pub struct EventMonitor {
 }
 
 /// The state of an [`EventMonitor`]. It is equal for runs that the property cannot distinguish.
+///
+/// The explorer keeps a copy after each event, and a run of workers can have a thousand jobs. The copies
+/// therefore share the entries of their collections, or a run would need memory quadratic in its length.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EventState {
-    /// The event count per `per` value (null if the property has no `per`), in canonical order.
-    counts: Vec<(Value, u32)>,
+    counts: Counts,
     /// The processes in the critical section, in ascending order. Used only by properties with an
     /// `until` event.
     inside: Vec<usize>,
-    /// The idempotency keys of the calls that have been counted, in ascending order.
-    keys: Vec<Arc<str>>,
+    /// The idempotency keys of the calls that have been counted.
+    keys: RedBlackTreeSetSync<Arc<str>>,
 }
+
+/// The number of events for each `per` value, which is null if the property has no `per`. The entries are
+/// sorted by the `Debug` form of that value, since any fixed order is canonical.
+#[derive(Clone, Debug, Default)]
+struct Counts(RedBlackTreeMapSync<String, (Value, u32)>);
 
 /// The result of passing an event to a monitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,11 +131,12 @@ impl EventMonitor {
             return self.enter(state, process);
         }
         let value = event.per.clone().unwrap_or(Value::Null);
-        let count = state.count(&value);
-        if *count < self.saturation_limit() {
-            *count += 1;
+        let before = state.counts.get(&value);
+        let count = before.unwrap_or(0).saturating_add(1);
+        let count = count.min(self.saturation_limit());
+        if before != Some(count) {
+            state.counts.set(value.clone(), count);
         }
-        let count = *count;
         let most = self.test.at_most.unwrap_or(u32::MAX);
         if self.when != When::Never || count <= most {
             return MonitorResult::Ok;
@@ -154,8 +164,10 @@ impl EventMonitor {
 
     /// Records that the job with this number has been enqueued, so that it counts even without an event.
     pub fn expect_job(&self, state: &mut EventState, job: &str) {
-        if let Some(value) = self.value_of_job(job) {
-            state.count(&value);
+        if let Some(value) = self.value_of_job(job)
+            && state.counts.get(&value).is_none()
+        {
+            state.counts.set(value, 0);
         }
     }
 
@@ -190,7 +202,7 @@ impl EventMonitor {
         }
         let most = self.test.at_most.unwrap_or(u32::MAX);
         let least = self.test.at_least.unwrap_or(0);
-        if state.counts.is_empty() && least > 0 && !self.is_per_job() {
+        if state.counts.0.is_empty() && least > 0 && !self.is_per_job() {
             let absence = match &self.test.report {
                 Some(pattern) => format!("`{pattern}` was never reported"),
                 None => "never happened".to_owned(),
@@ -277,23 +289,43 @@ impl EventMonitor {
 impl EventState {
     /// Records the idempotency key of a call. Returns whether it is new, so that the call counts.
     pub fn insert_key(&mut self, key: &Arc<str>) -> bool {
-        let missing = self.keys.binary_search(key).err();
-        missing
-            .map(|at| self.keys.insert(at, Arc::clone(key)))
-            .is_some()
+        let is_new = !self.keys.contains(key);
+        if is_new {
+            self.keys.insert_mut(Arc::clone(key));
+        }
+        is_new
+    }
+}
+
+impl Counts {
+    /// Returns the count of `value`, or `None` if it has no entry.
+    fn get(&self, value: &Value) -> Option<u32> {
+        self.0.get(&format!("{value:?}")).map(|(_, count)| *count)
     }
 
-    /// Returns the counter for `value`, inserting it if needed. Entries are sorted by their `Debug`
-    /// form, since any fixed order is canonical.
-    fn count(&mut self, value: &Value) -> &mut u32 {
-        let key = |value: &Value| format!("{value:?}");
-        let target = key(value);
-        let found = self.counts.binary_search_by(|(v, _)| key(v).cmp(&target));
-        let at = found.unwrap_or_else(|at| {
-            self.counts.insert(at, (value.clone(), 0));
-            at
-        });
-        &mut self.counts[at].1
+    fn set(&mut self, value: Value, count: u32) {
+        self.0.insert_mut(format!("{value:?}"), (value, count));
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &(Value, u32)> {
+        self.0.values()
+    }
+}
+
+impl PartialEq for Counts {
+    fn eq(&self, other: &Counts) -> bool {
+        self.0.ptr_eq(&other.0) || (self.0.size() == other.0.size() && self.iter().eq(other.iter()))
+    }
+}
+
+impl Eq for Counts {}
+
+impl Hash for Counts {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.0.size().hash(hasher);
+        for entry in self.iter() {
+            entry.hash(hasher);
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests for scripted processes: their next actions, their state and the property events that they
 //! emit.
 
+use std::sync::Arc;
+
 use rowlock_model::schedule::Statement;
 use rowlock_model::{Column, DbError, Dialect, QueryResult, Value};
 use rowlock_scenarios::monitor::{EventMonitor, MonitorResult};
@@ -419,6 +421,22 @@ at_least = 2
 name = 'freed'
 event = 'free.ran'
 ";
+
+#[test]
+fn the_states_of_a_long_run_share_their_entries() {
+    let monitor = &EventMonitor::for_case(&case(CLAIM))[0];
+    let names = Vec::from_iter((0..300).map(|job| Arc::<str>::from(format!("job {job}"))));
+    let mut state = monitor.start();
+    let mut kept = Vec::new();
+    for name in &names {
+        let event = property_event(Some(Value::Text(Arc::clone(name))), false);
+        monitor.observe(&mut state, 0, &event, None);
+        state.insert_key(name);
+        kept.push(state.clone());
+    }
+    // Each name is in `names`, in one counter and in one key.
+    assert_eq!(names.iter().map(Arc::strong_count).max(), Some(3));
+}
 
 #[test]
 fn monitors_track_the_critical_section() {

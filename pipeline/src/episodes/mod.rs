@@ -310,6 +310,7 @@ impl<'a> Episodes<'a> {
             self.second_thread.take();
         }
         self.profile.adopt(series.fault, profile);
+        finished.merge_details_into(&mut self.finished);
         self.finished.push(finished);
         // Otherwise the report with the verdict follows at once.
         if let Some(last) = self.finished.last().filter(|_| self.may_continue()) {

@@ -96,6 +96,36 @@ impl Finished {
         let rows = &self.attempt.found()?.faults.rows;
         rows.iter().find(|row| row.violated.is_some())
     }
+
+    /// Drops or moves what [`combine`] would take from the `earlier` series anyway, so that a series without a
+    /// violation leaves little more than its counts. A large budget pays for many of them.
+    pub(super) fn merge_details_into(&mut self, earlier: &mut [Finished]) {
+        // Nothing counts that follows a series without a result.
+        let is_counted = earlier.iter().all(|it| it.attempt.found().is_some());
+        let Some(own) = self.clean_result().filter(|_| is_counted) else {
+            return;
+        };
+        for other in earlier.iter_mut().filter_map(Finished::clean_result) {
+            other.counts.reported.append(&mut own.counts.reported);
+            for row in &mut own.faults.rows {
+                let has_example = |it: &FaultRow| {
+                    let repetition = it.repetition.as_ref();
+                    it.fault == row.fault && repetition.is_some_and(|it| it.example.is_some())
+                };
+                if other.faults.rows.iter().any(has_example)
+                    && let Some(repetition) = &mut row.repetition
+                {
+                    repetition.example = None;
+                }
+            }
+        }
+    }
+
+    /// Returns the result of the series, unless that is [decisive](is_decisive).
+    fn clean_result(&mut self) -> Option<&mut Exploration> {
+        let found = self.attempt.found_mut();
+        found.filter(|found| found.verdict.is_clean_sample())
+    }
 }
 
 /// The database on which the series of a check run, in its state after the setup.
@@ -517,7 +547,7 @@ fn vacuity(
 #[cfg(test)]
 pub(crate) mod tests {
     use rowlock_episodes::Extent;
-    use rowlock_model::fault::FaultKind;
+    use rowlock_model::fault::{FaultKind, Repetition};
     use rowlock_model::live::LiveScope;
     use rowlock_model::schedule::Schedule;
 
@@ -570,6 +600,36 @@ pub(crate) mod tests {
             horizon_steps: 0,
             names_faults: false,
         }
+    }
+
+    #[test]
+    fn many_series_keep_one_example_for_each_row() {
+        let kinds = [FaultKind::Crash, FaultKind::Kill];
+        let mut finished = Vec::new();
+        for (number, kind) in kinds.into_iter().cycle().take(10).enumerate() {
+            let passed = Verdict::Incomplete(IncompleteReason::NoViolation(String::new()));
+            let mut attempt = series(passed);
+            let mut example = violated().violation().unwrap().clone();
+            example.detail = number.to_string();
+            let table = &mut attempt.found_mut().unwrap().faults;
+            table.row(Some(kind)).add_repetition(Repetition {
+                pause_ms: None,
+                example: Some(Box::new(example)),
+            });
+            let mut latest = Finished {
+                attempt,
+                series: crashes(Extent::Random),
+                profile: WorkerProfile::default(),
+                used: 0,
+            };
+            latest.merge_details_into(&mut finished);
+            finished.push(latest);
+        }
+        let rows = finished
+            .iter()
+            .map(|it| &it.attempt.found().unwrap().faults.rows[0]);
+        let examples = rows.filter_map(|row| row.repetition.as_ref().unwrap().example.as_ref());
+        assert_eq!(Vec::from_iter(examples.map(|it| &*it.detail)), ["0", "1"]);
     }
 
     #[test]

@@ -116,7 +116,8 @@ pub(crate) struct Node {
     poll_result: PollResult,
     origin: Origin,
     edges: Edges<ProcessInput>,
-    process: Option<RunningProcess>,
+    /// The code in this state, until it moves on to a child. Most nodes have none, so it is boxed.
+    process: Option<Box<RunningProcess>>,
 }
 
 /// How a node was first reached: its parent and input, and the process and the time with which the
@@ -173,6 +174,10 @@ impl<K: Eq + Hash + Clone> Edges<K> {
         }
         if self.list.len() >= SCANNED_MAX {
             self.index.insert(key.clone(), self.list.len() as u32);
+        }
+        if self.list.is_empty() {
+            // In an episode, no node gets a second edge.
+            self.list.reserve_exact(1);
         }
         self.list.push((key, edge));
     }
@@ -385,11 +390,12 @@ impl Trie {
     /// Forgets all nodes but the first `len`. No process may be at one of the others.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.digests.truncate(len);
-        for removed in self.nodes.split_off(len) {
+        let (kept, removed) = self.nodes.split_at_mut(len);
+        for removed in removed {
             match removed.origin.parent {
                 Parent::Start(_) => self.roots.truncate(len),
                 Parent::After(parent, _) => {
-                    if let Some(parent) = self.nodes.get_mut(parent.0 as usize) {
+                    if let Some(parent) = kept.get_mut(parent.0 as usize) {
                         parent.edges.truncate(len);
                         parent
                             .memo_edges
@@ -398,6 +404,7 @@ impl Trie {
                 }
             }
         }
+        self.nodes.truncate(len);
     }
 
     /// Returns the root node of a round (one call of the process's function) that starts with the
@@ -411,7 +418,7 @@ impl Trie {
         if let Some(node) = self.roots.get(&local).and_then(|edge| edge.to(context)) {
             return Ok(node);
         }
-        let mut running = self.new_round(local);
+        let mut running = Box::new(self.new_round(local));
         let poll_result = running.start(context.process, &context.name, context.now_micros);
         let origin = Origin {
             parent: Parent::Start(local),
@@ -475,7 +482,7 @@ impl Trie {
         }
         let mut running = match self.nodes[node.0 as usize].process.take() {
             Some(running) => running,
-            None => self.rebuild(node, &context)?,
+            None => Box::new(self.rebuild(node, &context)?),
         };
         let poll_result =
             running.deliver(&event, context.process, &context.name, context.now_micros);
@@ -490,7 +497,7 @@ impl Trie {
         &mut self,
         origin: Origin,
         poll_result: PollResult,
-        running: RunningProcess,
+        running: Box<RunningProcess>,
         db: &mut dyn Engine,
     ) -> Result<NodeId, ExploreError> {
         let id = NodeId(self.nodes.len() as u32);
