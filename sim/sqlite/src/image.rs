@@ -229,8 +229,7 @@ impl Image {
             let data = self.tables.remove(&table.id).unwrap_or_default();
             temporary.tables.push((table, data));
         }
-        let entries = std::mem::take(&mut schema.entries);
-        (temporary.entries, schema.entries) = entries.into_iter().partition(|e| e.temporary);
+        temporary.entries = Vec::from_iter(schema.entries.extract_if(.., |e| e.temporary));
         let same = schema.entries == file.entries
             && schema.tables.len() == file.tables.len()
             && schema

@@ -38,7 +38,7 @@ mod transaction;
 mod trigger;
 mod wal;
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use rowlock_engine::database::START_MICROS;
@@ -91,7 +91,8 @@ pub struct Sqlite {
 struct CachedPlan {
     /// Keeps the statement alive, so that no other statement can reuse its address.
     _statement: Rc<Parsed>,
-    schema: Rc<Schema>,
+    /// Only identifies the schema. Each DDL statement has a schema of its own, which must not outlive it.
+    schema: Weak<Schema>,
     plan: Rc<Plan>,
 }
 
@@ -188,5 +189,26 @@ impl Sqlite {
                 self.world.touch(slot);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rowlock_engine::database::{Database, Request};
+
+    use super::*;
+
+    #[test]
+    fn a_setup_keeps_none_of_its_earlier_schemas() {
+        let mut db = Sqlite::default();
+        let session = db.connect(None);
+        let schemas = Vec::from_iter((0..20).map(|number| {
+            let sql = format!("CREATE TABLE t{number} (id int)");
+            db.submit(session, &Request::Batch(sql.into()));
+            Rc::downgrade(&db.file().image.schema)
+        }));
+        assert_eq!(db.file().image.schema.tables.len(), 20);
+        let kept = schemas.iter().filter_map(Weak::upgrade);
+        assert_eq!(kept.count(), 1);
     }
 }

@@ -237,11 +237,11 @@ impl Sqlite {
         }
         let key = Rc::as_ptr(parsed) as usize;
         if let Some(existing) = self.plans.get(&key)
-            && Rc::ptr_eq(&existing.schema, &image.schema)
+            && existing.schema.as_ptr() == Rc::as_ptr(&image.schema)
         {
             return Ok(Rc::clone(&existing.plan));
         }
-        let schema = Rc::clone(&image.schema);
+        let schema = Rc::downgrade(&image.schema);
         let plan = Rc::new(rowlock_sql_mysql_sqlite::bind(parsed, image, &[])?);
         let cached = CachedPlan {
             _statement: Rc::clone(parsed),
