@@ -1,13 +1,10 @@
-//! The Rust closure of the benchmark of programs: a worker whose two tasks share a pool, and poll once a
-//! second. `measure.py` starts this executable.
-//!
-//! The arguments are options for the check. With the single argument `bare`, the worker runs once
-//! against `DATABASE_URL` instead.
+//! The Rust tests of the benchmark. The variable `CHECK` describes the check that a test runs, with the keys that
+//! `interfaces.py` sets.
 
-use std::error::Error;
 use std::time::Duration;
 
-use sqlx::PgPool;
+use serde_json::Value;
+use sqlx::{Connection, PgConnection, PgPool};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -50,31 +47,78 @@ async fn serve_until_idle(db: rowlock::Database) -> sqlx::Result<()> {
     serve(db.url(), db.idle()).await
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let options: Vec<String> = std::env::args().skip(1).collect();
-    if options == ["bare"] {
-        let url = std::env::var("DATABASE_URL")?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let shutdown = async { tokio::time::sleep(BARE_LIFETIME).await };
-        return Ok(runtime.block_on(serve(&url, shutdown))?);
+async fn claim_job(db: rowlock::Database, (statements, has_race): (u64, bool)) -> sqlx::Result<()> {
+    let mut connection = PgConnection::connect(db.url()).await?;
+    let mut transaction = connection.begin().await?;
+    for number in 0..statements {
+        let read = sqlx::query("SELECT amount FROM setting WHERE id = $1");
+        let read = read.bind(number as i32 + 1);
+        read.execute(&mut *transaction).await?;
     }
-    let outcome = rowlock::postgres()
-        .setup(include_str!("one_job.sql"))
-        .client("worker", serve_until_idle)
-        .count(2)
-        .at_most_once("a job is handled once", "job * handled")
-        .options(options)
-        .check()?;
-    // Imitate the output of `rowlock run --format json`. The report includes the line of `--timings`.
-    eprintln!("{outcome}");
+    let find = sqlx::query_scalar::<_, i32>("SELECT id FROM job WHERE runs = 0");
+    if let Some(id) = find.fetch_optional(&mut *transaction).await? {
+        let update = sqlx::query(if has_race {
+            "UPDATE job SET runs = runs + 1 WHERE id = $1"
+        } else {
+            "UPDATE job SET runs = runs + 1 WHERE id = $1 AND runs = 0"
+        });
+        update.bind(id).execute(&mut *transaction).await?;
+    }
+    transaction.commit().await
+}
+
+fn description() -> Value {
+    let text = std::env::var("CHECK").expect("benches/programs/run sets CHECK");
+    serde_json::from_str(&text).unwrap()
+}
+
+/// Runs a check with the described options, and imitates the output of `rowlock run --format json`.
+fn report(explorer: rowlock::Explorer) {
+    let check = description();
+    let options = check["options"].as_array().unwrap().iter();
+    let explorer = explorer.options(options.filter_map(Value::as_str));
+    let outcome = explorer.check().unwrap();
     let case = serde_json::json!({
         "type": "case",
         "verdict": outcome.verdict.to_string(),
         "program_runs": outcome.program_runs,
         "counts": { "states": outcome.states },
     });
-    println!("{case}");
-    Ok(())
+    println!("{outcome}\n{case}");
+}
+
+/// Checks a closure that does the same as `claim.py`.
+#[test]
+fn claim() {
+    let check = description();
+    let statements = check["statements"].as_u64().unwrap();
+    let has_race = check["has_race"].as_bool().unwrap();
+    let explorer = rowlock::postgres()
+        .setup_file(check["setup"].as_str().unwrap())
+        .client_with("worker", (statements, has_race), claim_job)
+        .count(2)
+        .never("twice", check["never"].as_str().unwrap());
+    report(explorer);
+}
+
+/// Checks a worker whose two tasks share a pool, and poll once a second.
+#[test]
+fn worker() {
+    let explorer = rowlock::postgres()
+        .setup(include_str!("one_job.sql"))
+        .client("worker", serve_until_idle)
+        .count(2)
+        .faults("none")
+        .enqueue("INSERT INTO job VALUES ({n})")
+        .at_end("all jobs are done", "SELECT id FROM job")
+        .at_most_once("a job is handled once", "job * handled");
+    report(explorer);
+}
+
+/// Runs that worker once against `DATABASE_URL`, without a check.
+#[tokio::test]
+async fn bare() {
+    let url = std::env::var("DATABASE_URL").unwrap();
+    let shutdown = tokio::time::sleep(BARE_LIFETIME);
+    serve(&url, shutdown).await.unwrap();
 }

@@ -1,6 +1,7 @@
-"""A worker that polls once a second, while 16 spare threads wait for work that never comes.
+"""A worker that polls once a second, while spare threads wait for work that never comes.
 
-With an argument, the worker makes that many polls, a few milliseconds apart, and exits.
+The first argument is the number of those threads. With a second one, the worker makes that many
+polls, a few milliseconds apart, and exits.
 """
 
 import itertools
@@ -11,12 +12,12 @@ import time
 
 import psycopg
 
-is_bare = len(sys.argv) > 1
+is_bare = len(sys.argv) > 2
 interval = 0.003 if is_bare else 1
 
 
 def rounds():
-    return range(int(sys.argv[1])) if is_bare else itertools.count()
+    return range(int(sys.argv[2])) if is_bare else itertools.count()
 
 
 def spare():
@@ -24,7 +25,7 @@ def spare():
         threading.Event().wait(interval)
 
 
-for _ in range(16):
+for _ in range(int(sys.argv[1])):
     threading.Thread(target=spare, daemon=not is_bare).start()
 with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as db:
     for _ in rounds():
