@@ -3,7 +3,7 @@
 //! A process emits a [`PropertyEvent`] and the monitor counts it. Counters saturate just above the
 //! property's threshold, so that loops reach a finite number of states.
 
-use std::hash::{Hash, Hasher};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use rowlock_model::live::JOB_PLACEHOLDER;
@@ -42,7 +42,11 @@ pub struct EventState {
 /// The number of events for each `per` value, which is null if the property has no `per`. The entries are
 /// sorted by the `Debug` form of that value, since any fixed order is canonical.
 #[derive(Clone, Debug, Default)]
-struct Counts(RedBlackTreeMapSync<String, (Value, u32)>);
+struct Counts {
+    entries: RedBlackTreeMapSync<String, (Value, u32)>,
+    /// The sum of the digests of the entries, so that hashing a state does not take a pass over them.
+    digest: u128,
+}
 
 /// The result of passing an event to a monitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -202,7 +206,7 @@ impl EventMonitor {
         }
         let most = self.test.at_most.unwrap_or(u32::MAX);
         let least = self.test.at_least.unwrap_or(0);
-        if state.counts.0.is_empty() && least > 0 && !self.is_per_job() {
+        if state.counts.entries.is_empty() && least > 0 && !self.is_per_job() {
             let absence = match &self.test.report {
                 Some(pattern) => format!("`{pattern}` was never reported"),
                 None => "never happened".to_owned(),
@@ -300,21 +304,29 @@ impl EventState {
 impl Counts {
     /// Returns the count of `value`, or `None` if it has no entry.
     fn get(&self, value: &Value) -> Option<u32> {
-        self.0.get(&format!("{value:?}")).map(|(_, count)| *count)
+        self.entries
+            .get(&format!("{value:?}"))
+            .map(|(_, count)| *count)
     }
 
     fn set(&mut self, value: Value, count: u32) {
-        self.0.insert_mut(format!("{value:?}"), (value, count));
+        let key = format!("{value:?}");
+        let entry = (value, count);
+        let replaced = self.entries.get(&key).map_or(0, digest_of);
+        let change = digest_of(&entry).wrapping_sub(replaced);
+        self.digest = self.digest.wrapping_add(change);
+        self.entries.insert_mut(key, entry);
     }
 
     fn iter(&self) -> impl Iterator<Item = &(Value, u32)> {
-        self.0.values()
+        self.entries.values()
     }
 }
 
 impl PartialEq for Counts {
     fn eq(&self, other: &Counts) -> bool {
-        self.0.ptr_eq(&other.0) || (self.0.size() == other.0.size() && self.iter().eq(other.iter()))
+        self.digest == other.digest
+            && (self.entries.ptr_eq(&other.entries) || self.iter().eq(other.iter()))
     }
 }
 
@@ -322,11 +334,17 @@ impl Eq for Counts {}
 
 impl Hash for Counts {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.0.size().hash(hasher);
-        for entry in self.iter() {
-            entry.hash(hasher);
-        }
+        self.digest.hash(hasher);
     }
+}
+
+fn digest_of(entry: &(Value, u32)) -> u128 {
+    let half = |salt: u8| {
+        let mut hasher = DefaultHasher::new();
+        (salt, entry).hash(&mut hasher);
+        u128::from(hasher.finish())
+    };
+    half(0) << 64 | half(1)
 }
 
 fn times(n: u32) -> String {
