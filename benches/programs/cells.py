@@ -77,8 +77,11 @@ class Cell:
 
     @property
     def has_more_orders(self) -> bool:
-        """Returns whether the orders grow too. MySQL can interrupt short.py at each row."""
-        return self.build is lease
+        """Returns whether the number of orders grows with the input.
+
+        A delay can follow each statement of a program, and MySQL can pause short.py at each row.
+        """
+        return self.build is lease or (self.build is program and self.dimension == "statements")
 
     def options(self, directory: Path) -> list[str]:
         """Returns the options of a check. They make it independent of the number of cores."""
@@ -214,7 +217,7 @@ CELLS = [
     *scenarios("check", "sim:mysql", rows=1_000, tables=50, statements=90),
     *scenarios("check", "sim:sqlite", rows=1_000, tables=50),
     *programs("run", INTERFACES, rows=1_000),
-    *programs("run", ("command",), statements=10),
+    *programs("run", ("command",), statements=5),
     Cell("run", "command", "postgres", "rows", 1_000, program, "claim"),
     Cell("run", "command", "sim:mysql", "rows", 2, lease, "lease"),
     Cell("run", "command", "sim:postgres", "threads", 3, worker, "python-worker"),
