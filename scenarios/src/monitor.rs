@@ -135,12 +135,8 @@ impl EventMonitor {
             return self.enter(state, process);
         }
         let value = event.per.clone().unwrap_or(Value::Null);
-        let before = state.counts.get(&value);
-        let count = before.unwrap_or(0).saturating_add(1);
-        let count = count.min(self.saturation_limit());
-        if before != Some(count) {
-            state.counts.set(value.clone(), count);
-        }
+        let increment = |count: u32| count.saturating_add(1).min(self.saturation_limit());
+        let count = state.counts.update(&value, increment);
         let most = self.test.at_most.unwrap_or(u32::MAX);
         if self.when != When::Never || count <= most {
             return MonitorResult::Ok;
@@ -168,10 +164,8 @@ impl EventMonitor {
 
     /// Records that the job with this number has been enqueued, so that it counts even without an event.
     pub fn expect_job(&self, state: &mut EventState, job: &str) {
-        if let Some(value) = self.value_of_job(job)
-            && state.counts.get(&value).is_none()
-        {
-            state.counts.set(value, 0);
+        if let Some(value) = self.value_of_job(job) {
+            state.counts.update(&value, |count| count);
         }
     }
 
@@ -240,11 +234,7 @@ impl EventMonitor {
         let Some((value, _)) = self.out_of_bounds(last) else {
             return before != after;
         };
-        let count = |state: &EventState| {
-            let found = state.counts.iter().find(|(counted, _)| counted == value);
-            found.map(|(_, count)| *count)
-        };
-        count(before) != count(after)
+        before.counts.get(value) != after.counts.get(value)
     }
 
     fn enter(&self, state: &mut EventState, process: usize) -> MonitorResult {
@@ -302,20 +292,29 @@ impl EventState {
 }
 
 impl Counts {
-    /// Returns the count of `value`, or `None` if it has no entry.
-    fn get(&self, value: &Value) -> Option<u32> {
-        self.entries
-            .get(&format!("{value:?}"))
-            .map(|(_, count)| *count)
+    fn key(value: &Value) -> String {
+        format!("{value:?}")
     }
 
-    fn set(&mut self, value: Value, count: u32) {
-        let key = format!("{value:?}");
-        let entry = (value, count);
-        let replaced = self.entries.get(&key).map_or(0, digest_of);
-        let change = digest_of(&entry).wrapping_sub(replaced);
-        self.digest = self.digest.wrapping_add(change);
-        self.entries.insert_mut(key, entry);
+    /// Returns the count of `value`, or `None` if it has no entry.
+    fn get(&self, value: &Value) -> Option<u32> {
+        let entry = self.entries.get(&Counts::key(value));
+        entry.map(|(_, count)| *count)
+    }
+
+    /// Applies `change` to the count of `value`, and returns the new count. A missing entry begins at 0.
+    fn update(&mut self, value: &Value, change: impl FnOnce(u32) -> u32) -> u32 {
+        let key = Counts::key(value);
+        let old = self.entries.get(&key);
+        let (value, before) = old.cloned().unwrap_or_else(|| (value.clone(), 0));
+        let count = change(before);
+        if old.is_none() || count != before {
+            let new = (value, count);
+            let others = self.digest.wrapping_sub(old.map_or(0, digest_of));
+            self.digest = others.wrapping_add(digest_of(&new));
+            self.entries.insert_mut(key, new);
+        }
+        count
     }
 
     fn iter(&self) -> impl Iterator<Item = &(Value, u32)> {
@@ -338,6 +337,7 @@ impl Hash for Counts {
     }
 }
 
+/// Hashes an entry to 128 bits, because a search identifies its states by their hashes alone.
 fn digest_of(entry: &(Value, u32)) -> u128 {
     let half = |salt: u8| {
         let mut hasher = DefaultHasher::new();

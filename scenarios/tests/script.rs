@@ -1,6 +1,7 @@
 //! Tests for scripted processes: their next actions, their state and the property events that they
 //! emit.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use rowlock_model::schedule::Statement;
@@ -421,6 +422,45 @@ at_least = 2
 name = 'freed'
 event = 'free.ran'
 ";
+
+#[test]
+fn states_are_equal_and_hash_alike_exactly_if_their_counts_are_equal() {
+    let monitor = &EventMonitor::for_case(&case(CLAIM))[0];
+    let values = [Value::Null, Value::Int(1), Value::text("1")];
+    // Every sequence of four steps, each of which reports one of the values or nothing.
+    let runs = Vec::from_iter((0..256_usize).map(|number| {
+        let steps = [0, 2, 4, 6].map(|shift| number >> shift & 3);
+        let mut state = monitor.start();
+        for value in steps.iter().filter_map(|at| values.get(*at)) {
+            let event = property_event(Some(value.clone()), false);
+            monitor.observe(&mut state, 0, &event, None);
+        }
+        // The property allows one event for each value, so its counters stop at 2.
+        let counts = [0, 1, 2].map(|at| steps.iter().filter(|it| **it == at).take(2).count());
+        (counts, state)
+    }));
+    let hasher = RandomState::new();
+    for (counts, state) in &runs {
+        for (other_counts, other) in &runs {
+            let hash_alike = hasher.hash_one(state) == hasher.hash_one(other);
+            assert_eq!([state == other, hash_alike], [counts == other_counts; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_counter_keeps_the_first_of_two_values_that_look_alike() {
+    let monitor = &EventMonitor::for_case(&case(CLAIM))[0];
+    let [same, mixed] = [f64::NAN, -f64::NAN].map(|second| {
+        let mut state = monitor.start();
+        for number in [f64::NAN, second] {
+            let event = property_event(Some(Value::Float(number)), false);
+            monitor.observe(&mut state, 0, &event, None);
+        }
+        state
+    });
+    assert_eq!(same, mixed);
+}
 
 #[test]
 fn the_states_of_a_long_run_share_their_entries() {
