@@ -4,13 +4,15 @@ import json
 import os
 from pathlib import Path
 
+from rowlock import Explorer
+
 from claim import claim
 
 
-def test_claim(rowlock):
+def test_claim(rowlock: Explorer) -> None:
     check = json.loads(os.environ["CHECK"])
 
-    def worker(url):
+    def worker(url: str) -> None:
         claim(url, check["statements"], has_race=check["has_race"])
 
     rowlock.setup(Path(check["setup"])).process(worker, count=2).never("twice", check["never"])

@@ -9,6 +9,7 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Iterable
 
 import psycopg
 
@@ -16,11 +17,11 @@ is_bare = len(sys.argv) > 2
 interval = 0.003 if is_bare else 1
 
 
-def rounds():
+def rounds() -> Iterable[int]:
     return range(int(sys.argv[2])) if is_bare else itertools.count()
 
 
-def spare():
+def spare() -> None:
     for _ in rounds():
         threading.Event().wait(interval)
 
