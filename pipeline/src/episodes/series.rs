@@ -97,10 +97,12 @@ impl Finished {
         rows.iter().find(|row| row.violated.is_some())
     }
 
-    /// Drops or moves what [`combine`] would take from the `earlier` series anyway, so that a series without a
-    /// violation leaves little more than its counts. A large budget pays for many of them.
+    /// Frees most of the memory of a series without a violation, since a large budget pays for many of them.
+    ///
+    /// Its reported events move to the first such series in `earlier`, and each of its rows loses its example if an
+    /// earlier series has one. [`combine`] unites the events and keeps the first example, so its result is the same.
     pub(super) fn merge_details_into(&mut self, earlier: &mut [Finished]) {
-        // Nothing counts that follows a series without a result.
+        // `combine` ignores every series that follows one without a result.
         let is_counted = earlier.iter().all(|it| it.attempt.found().is_some());
         let Some(own) = self.clean_result().filter(|_| is_counted) else {
             return;
