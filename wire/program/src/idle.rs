@@ -2,7 +2,8 @@
 //!
 //! Rowlock gives a program its next input only once all its threads sleep, which this module reads
 //! from `/proc`. The supervisor knows that some threads cannot have woken since the last reading,
-//! and those are not read again.
+//! and those are not read again. Nor are those that it has parked at a wait, so most programs need no
+//! reading while they only poll.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -75,12 +76,12 @@ impl Detector {
     }
 
     /// Reads the scheduler state of the threads that have probably run, and returns whether all of
-    /// them are asleep. These are the threads that have run recently, and those that `supervisor` knew
-    /// to be asleep in the previous round, but that can have woken since.
-    pub(crate) fn read_active(&mut self, supervisor: Option<&Supervisor>) -> bool {
-        let candidates = match supervisor.map(Supervisor::threads) {
-            Some(Some(threads)) => threads.uncertain,
-            Some(None) => return false,
+    /// them are asleep. These are the threads that have run recently, and those that the supervisor knew
+    /// to be asleep in the previous round, but that can have woken since. `listed` has the threads of a
+    /// program with a supervisor.
+    pub(crate) fn read_active(&mut self, listed: Option<&Threads>) -> bool {
+        let candidates: Vec<_> = match listed {
+            Some(threads) => threads.uncertain.clone(),
             None => self.threads.values().map(|thread| thread.id).collect(),
         };
         let previous = self.round.saturating_sub(1);
@@ -101,7 +102,7 @@ impl Detector {
     ) -> Change {
         self.forget_ended(threads);
         self.waits.clear();
-        let has_signal = self.may_have_signal(&threads.asleep);
+        let has_signal = !threads.sees_signals && self.may_have_signal(&threads.asleep);
         let doubted = if has_signal { &threads.asleep[..] } else { &[] };
         let mut change = Change::None;
         for &id in threads.uncertain.iter().chain(doubted) {
@@ -116,7 +117,7 @@ impl Detector {
         let is_current = supervisor.is_none_or(|supervisor| {
             // A thread in an unconfirmed wait may be runnable, so it must be read again next time.
             if self.has_wait(Wait::Unconfirmed) {
-                supervisor.threads().as_ref() == Some(threads)
+                supervisor.is_current(threads)
             } else {
                 supervisor.confirm_asleep(threads)
             }
@@ -139,10 +140,11 @@ impl Detector {
             uncertain,
             asleep,
             held,
+            parked,
             ..
         } = threads;
-        if self.threads.len() > uncertain.len() + asleep.len() + held.len() {
-            let lists = [uncertain, asleep, held];
+        if self.threads.len() > uncertain.len() + asleep.len() + held.len() + parked.len() {
+            let lists = [uncertain, asleep, held, parked];
             self.threads
                 .retain(|_, thread| lists.iter().any(|list| list.contains(&thread.id)));
             self.reset();

@@ -1,5 +1,6 @@
 //! A running program together with its connections.
 
+mod backoff;
 mod disruption;
 mod driven;
 mod server_clock;
@@ -17,8 +18,8 @@ use rowlock_supervisor::{Closer, Config, Environment, FileChange, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
+use self::backoff::Backoff;
 pub use self::disruption::{Admission, Availability, closing_error};
-use self::driven::Backoff;
 use self::server_clock::ServerClock;
 use self::templates::Origin;
 pub use self::templates::Templates;
@@ -496,7 +497,7 @@ impl Instance {
             if !self.activities.is_empty() || self.has_exited || remaining.is_zero() {
                 return Ok(std::mem::take(&mut self.activities));
             }
-            self.wait(remaining)?;
+            self.wait(remaining, false)?;
         }
     }
 
@@ -511,10 +512,16 @@ impl Instance {
 
     /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
     /// something, or its supervisor has seen a thread begin to wait. Returns whether it was the
-    /// latter. Not every wait is seen, and the thread may take a moment to fall asleep.
-    fn wait(&mut self, timeout: Duration) -> Result<bool, ProgramError> {
+    /// latter. Not every wait is seen, and the thread may take a moment to fall asleep. With
+    /// `ignores_traffic`, only the latter ends the wait.
+    fn wait(&mut self, timeout: Duration, ignores_traffic: bool) -> Result<bool, ProgramError> {
         self.is_settled = false;
-        let (mut interests, limit) = self.interests();
+        self.supervisor().inspect(|supervisor| supervisor.attend());
+        let (mut interests, limit) = if ignores_traffic {
+            (Vec::new(), timeout)
+        } else {
+            self.interests()
+        };
         let bell_index = interests.len();
         let bell = self.supervisor().map(Supervisor::bell);
         interests.extend(bell.map(|bell| PollFd::from_borrowed_fd(bell, PollFlags::IN)));
@@ -537,8 +544,9 @@ impl Instance {
     ///
     /// As for [`Instance::poll`].
     pub fn is_idle(&mut self) -> Result<bool, ProgramError> {
+        let is_still = self.is_still();
         let was_settled = std::mem::take(&mut self.is_settled);
-        if self.advance()? || !self.activities.is_empty() {
+        if !is_still && self.advance()? || !self.activities.is_empty() {
             return Ok(false);
         }
         if self.has_exited {
@@ -627,7 +635,7 @@ impl Instance {
             .get_or_insert_with(Instant::now);
         let remaining = patience.saturating_sub(since.elapsed());
         if !remaining.is_zero() {
-            self.wait(remaining)?;
+            self.wait(remaining, false)?;
         } else if let Some(signal) = &mut self.idle_signal {
             self.process.output.end_section();
             signal.send()?;
@@ -810,6 +818,7 @@ impl Instance {
         self.end_repeated_request();
         if let Some(client) = &mut self.http {
             client.begin(requests);
+            self.process.output.read();
             *self.process.output.log() = Log::default();
         }
     }
@@ -831,7 +840,7 @@ impl Instance {
         if let Some(client) = &mut self.http
             && !self.has_exited
         {
-            self.process.tree.kill();
+            self.process.kill();
             let exit = client.end(Exit::Success);
             self.note_exit(exit);
         }
@@ -846,8 +855,12 @@ impl Instance {
 
     fn raw_output(&mut self) -> String {
         match self.http {
+            None if self.is_still() => self.process.explained_log(),
             None => self.process.explained_output(),
-            Some(_) => self.process.output.log().text(),
+            Some(_) => {
+                self.process.output.read();
+                self.process.output.log().text()
+            }
         }
     }
 
@@ -883,6 +896,7 @@ impl Instance {
             return Ok(false);
         }
         self.replace_if_frozen()?;
+        self.supervisor().inspect(|supervisor| supervisor.attend());
         // The pipes are read last, so that they are empty once the program has ended.
         let exit = self.process.try_wait()?;
         let ready = Ready::among(self.interests().0);
@@ -906,8 +920,7 @@ impl Instance {
     /// Reads the program's output and events if they are `ready`. Returns whether there were any.
     fn read_pipes(&mut self, ready: &Ready) -> Result<bool, ProgramError> {
         let Process { output, events, .. } = &mut self.process;
-        let has_printed =
-            output.interests().iter().any(|pipe| ready.contains(pipe)) && output.read();
+        let has_printed = output.is_ready(ready) && output.read();
         let has_reported = ready.contains(events.interest()) && events.read()?;
         Ok(has_printed || has_reported)
     }
@@ -942,16 +955,26 @@ impl Instance {
         Ok(())
     }
 
+    /// Returns whether the program has not run since it was found idle, so that nothing is left to read.
+    fn is_still(&self) -> bool {
+        self.is_settled && self.supervisor().is_some_and(Supervisor::is_still)
+    }
+
     fn is_asleep(&mut self) -> bool {
         // If a thread has run since its previous reading, another reading is needed to show that it
         // has stayed asleep. So try up to three times.
         for _ in 0..3 {
-            if !self.detector.read_active(self.process.supervisor()) {
+            let mut listed = match self.supervisor().map(Supervisor::threads) {
+                Some(None) => return false,
+                listed => listed.flatten(),
+            };
+            let is_known = listed.as_ref().is_some_and(|it| it.uncertain.is_empty());
+            if !is_known && !self.detector.read_active(listed.take().as_ref()) {
                 return false;
             }
             // The following checks lie between two readings of the threads. If those show that no
             // thread has run, the results of the checks are still valid.
-            let Some(threads) = self.process.threads() else {
+            let Some(threads) = listed.or_else(|| self.process.threads()) else {
                 return false;
             };
             let grace = match self.sockets.backlog() {
@@ -962,8 +985,13 @@ impl Instance {
                 _ => Duration::ZERO,
             };
             match self.detector.read_all(&threads, self.process.supervisor()) {
-                Change::None => return self.detector.confirm(grace),
-                Change::Ran => {}
+                Change::None => {
+                    self.backoff.note_sleep(is_known);
+                    return self.detector.confirm(grace);
+                }
+                Change::Ran if !is_known => {}
+                // The tracer has yet to resume a parked thread.
+                Change::Ran => return false,
                 Change::Awake => return false,
             }
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use rustix::event::{PollFd, PollFlags};
 
 use crate::content::Content;
+use crate::ready::Ready;
 use crate::sockets::read_available;
 
 /// How much of a program's log is kept.
@@ -127,9 +128,8 @@ impl Output {
         }
     }
 
-    /// Returns the log with everything that has been printed.
+    /// Returns the log with everything that has been [read](Self::read).
     pub(crate) fn log(&mut self) -> &mut Log {
-        self.read();
         self.end_section();
         &mut self.log
     }
@@ -140,9 +140,18 @@ impl Output {
         self.all_stdout.text()
     }
 
-    /// Returns an event to wait for on each stream that is still open.
-    pub(crate) fn interests(&self) -> Vec<PollFd<'_>> {
-        let pipes = self.stdout.pipe.iter().chain(&self.stderr.pipe);
-        pipes.map(|pipe| PollFd::new(pipe, PollFlags::IN)).collect()
+    /// Adds an event to wait for on each stream that is still open.
+    pub(crate) fn interests<'a>(&'a self, interests: &mut Vec<PollFd<'a>>) {
+        for stream in [&self.stdout, &self.stderr] {
+            if let Some(pipe) = &stream.pipe {
+                interests.push(PollFd::new(pipe, PollFlags::IN));
+            }
+        }
+    }
+
+    /// Returns whether one of the streams is `ready`.
+    pub(crate) fn is_ready(&self, ready: &Ready) -> bool {
+        let mut pipes = self.stdout.pipe.iter().chain(&self.stderr.pipe);
+        pipes.any(|pipe| ready.contains(pipe))
     }
 }

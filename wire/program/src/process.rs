@@ -276,6 +276,12 @@ impl Process {
         })
     }
 
+    /// Kills all processes of the program.
+    pub(crate) fn kill(&mut self) {
+        self.supervisor().inspect(|it| it.stop_parking());
+        self.tree.kill();
+    }
+
     /// Returns whether every process has exited. The leader must have been reaped.
     fn have_all_exited(&mut self) -> bool {
         match self.supervisor() {
@@ -384,6 +390,12 @@ impl Process {
     /// Returns the program's output so far, with an added line for each action that Rowlock has
     /// blocked, so that the explanation appears next to the program's own errors.
     pub(crate) fn explained_output(&mut self) -> String {
+        self.output.read();
+        self.explained_log()
+    }
+
+    /// Like [`explained_output`](Self::explained_output), for a program whose pipes are known to be empty.
+    pub(crate) fn explained_log(&mut self) -> String {
         let denials = self.denials();
         let log = self.output.log();
         for denial in denials.iter().skip(self.denials) {
@@ -412,7 +424,7 @@ impl Process {
             match exit {
                 // A launcher may leave the real work to a background process.
                 Some(Exit::Success) if self.have_all_exited() => {}
-                Some(Exit::Status(_) | Exit::Failure(_)) => self.tree.kill(),
+                Some(Exit::Status(_) | Exit::Failure(_)) => self.kill(),
                 _ => return Ok(None),
             }
             self.has_ended = true;
@@ -429,9 +441,9 @@ impl Process {
     /// which the caller should wait on them, because the exit of a process does not always make one
     /// of them ready.
     pub(crate) fn interests<'a>(&'a self, interests: &mut Vec<PollFd<'a>>) -> Duration {
-        let streams = self.output.interests();
-        let has_closed_output = streams.is_empty();
-        interests.extend(streams);
+        let others = interests.len();
+        self.output.interests(interests);
+        let has_closed_output = interests.len() == others;
         interests.push(self.events.interest());
         match (&self.leader, &self.leader_exit) {
             (Leader::Forked(control), None) => interests.push(PollFd::new(control, PollFlags::IN)),
@@ -448,7 +460,7 @@ impl Drop for Process {
         if self.has_ended {
             return;
         }
-        self.tree.kill();
+        self.kill();
         watchdog::unregister(self.tree.leader());
         if let Leader::Child(child) = &mut self.leader {
             let _ = child.kill();

@@ -15,7 +15,7 @@ use crate::transport::{Plain, Transport};
 use crate::{Activity, ConnectionId, Endpoint, PrivateListener, WireProtocol};
 
 /// The most that one call reads from a stream, so that an endless writer cannot block the caller.
-const READ_LIMIT_BYTES: u64 = 1 << 20;
+const READ_LIMIT_BYTES: usize = 1 << 20;
 
 /// Whether data is pending on a program's connections. The variants are ordered so that `max` gives
 /// the state of several connections together.
@@ -316,7 +316,9 @@ impl Sockets {
 
     /// Returns the events after which `transfer` has work to do.
     pub(crate) fn interests(&self) -> Vec<PollFd<'_>> {
-        let mut interests = vec![PollFd::new(&self.listener, PollFlags::IN)];
+        // This leaves room for the pipes of the program.
+        let mut interests = Vec::with_capacity(self.connections.len() + 8);
+        interests.push(PollFd::new(&self.listener, PollFlags::IN));
         for connection in self.connections.values() {
             let mut flags = PollFlags::IN;
             flags.set(PollFlags::OUT, !connection.unwritten.is_empty());
@@ -336,9 +338,17 @@ impl Drop for Sockets {
 }
 
 /// Appends what a nonblocking stream holds to `bytes`. Returns whether the stream has ended.
-pub(crate) fn read_available(stream: impl Read, bytes: &mut Vec<u8>) -> bool {
-    match stream.take(READ_LIMIT_BYTES).read_to_end(bytes) {
-        Ok(count) => (count as u64) < READ_LIMIT_BYTES,
-        Err(error) => error.kind() != ErrorKind::WouldBlock,
+pub(crate) fn read_available(mut stream: impl Read, bytes: &mut Vec<u8>) -> bool {
+    // `read_to_end` would begin with several reads of a few bytes.
+    let mut buffer = [0; 8 << 10];
+    let limit = bytes.len() + READ_LIMIT_BYTES;
+    while bytes.len() < limit {
+        match stream.read(&mut buffer) {
+            Ok(0) => return true,
+            Ok(count) => bytes.extend_from_slice(&buffer[..count]),
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) => return error.kind() != ErrorKind::WouldBlock,
+        }
     }
+    false
 }

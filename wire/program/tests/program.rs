@@ -235,7 +235,10 @@ fn threads_that_wait_for_each_other_are_read_only_when_they_can_have_woken() {
     };
     // These are the four threads of the chain and the housekeeper, and possibly the test harness.
     let threads = instance.supervisor().unwrap().threads().unwrap();
-    assert!(threads.asleep.len() >= 5, "{threads:?}");
+    assert!(
+        threads.asleep.len() + threads.parked.len() >= 5,
+        "{threads:?}"
+    );
     assert_answers_before_idle(instance);
 }
 

@@ -706,6 +706,9 @@ impl Run {
 
 /// Removes the port from the error messages of drivers, because it differs between runs.
 fn hide_port(text: &str, port: u16) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
     [":", "port ", "port="]
         .iter()
         .fold(text.to_owned(), |text, before| {

@@ -4,7 +4,6 @@
 //! usual soft limit of 1,024. A program must keep that limit, for example because `select` cannot
 //! handle higher descriptors.
 
-use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -34,7 +33,7 @@ static RAISED: LazyLock<rlim_t> = LazyLock::new(|| {
 
 /// Returns whether a file that has just been opened may stay open merely to save time. That is so if
 /// its descriptor is in the lower half of the permitted ones. The first call raises the limit.
-pub fn can_spare_descriptor(file: &File) -> bool {
+pub fn can_spare_descriptor(file: &impl AsRawFd) -> bool {
     (file.as_raw_fd() as rlim_t) < *RAISED / 2
 }
 

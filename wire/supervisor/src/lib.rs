@@ -5,8 +5,8 @@
 //! process answers them through ptrace(2). The vDSO is replaced, so that the program reads the
 //! monotonic clock from memory that it shares with the supervisor, and other clocks with a system
 //! call. A wait with a timeout is turned into a wait without one, which [`Supervisor::expire_next`]
-//! interrupts when the timeout is to expire. This works for any language, and for static
-//! executables.
+//! ends when the timeout is to expire. Where it can, the supervisor keeps the thread stopped instead of
+//! letting it make that call. This works for any language, and for static executables.
 //!
 //! Supervision needs Linux on x86-64 or ARM64; see [`is_available`]. It is not a security boundary.
 //!
@@ -280,8 +280,12 @@ pub struct Threads {
     ///
     /// The supervisor does not see a signal that the kernel sends to a process, such as `SIGIO`, until
     /// a thread stops for it. The signal is pending until then, so the caller must treat these threads
-    /// as uncertain while their process has a pending signal.
+    /// as uncertain while their process has a pending signal, unless `sees_signals` is set.
     pub asleep: Vec<(i32, i32)>,
+    /// Whether the program gets signals only from itself and from the supervisor.
+    pub sees_signals: bool,
+    /// The threads that the supervisor keeps stopped at the entry of a wait, until that wait is over.
+    pub parked: Vec<(i32, i32)>,
     /// The threads that could run, but that the supervisor keeps stopped until
     /// [`Supervisor::pass_turn`] selects them. In a virtual environment, threads run one at a time so
     /// that their order is reproducible, except in a managed runtime such as the JVM.

@@ -271,12 +271,40 @@ mod linux {
 
     /// Waits for a tracee of the calling thread to stop or exit, and returns its ID and its raw
     /// wait status. The `waitpid` of `nix` cannot represent a stop for a real-time signal, and
-    /// would lose it.
-    pub(crate) fn wait_for_tracee() -> nix::Result<(Pid, i32)> {
+    /// would lose it. Returns `None` if the wait is interrupted, or would block without `may_block`.
+    pub(crate) fn wait_for_tracee(may_block: bool) -> nix::Result<Option<(Pid, i32)>> {
         let mut status = 0;
+        let options = libc::__WALL | libc::__WNOTHREAD | if may_block { 0 } else { libc::WNOHANG };
         // SAFETY: `status` outlives the call.
-        let tid = unsafe { libc::waitpid(-1, &mut status, libc::__WALL | libc::__WNOTHREAD) };
-        Ok((Pid::from_raw(Errno::result(tid)?), status))
+        match Errno::result(unsafe { libc::waitpid(-1, &mut status, options) }) {
+            Ok(0) | Err(Errno::EINTR) => Ok(None),
+            tid => Ok(Some((Pid::from_raw(tid?), status))),
+        }
+    }
+
+    /// Returns whether a signal is pending for a stopped tracee or its process, even a blocked one,
+    /// or that cannot be ruled out.
+    pub(crate) fn has_pending_signal(tid: Pid) -> bool {
+        /// `struct ptrace_peeksiginfo_args` and its flag in `linux/ptrace.h`, which musl lacks.
+        #[repr(C)]
+        struct PeekRange {
+            off: u64,
+            flags: u32,
+            nr: i32,
+        }
+        const PEEKSIGINFO_SHARED: u32 = 1;
+        [0, PEEKSIGINFO_SHARED].into_iter().any(|flags| {
+            let range = PeekRange {
+                off: 0,
+                flags,
+                nr: 1,
+            };
+            let mut info = std::mem::MaybeUninit::<libc::siginfo_t>::uninit();
+            let request = libc::PTRACE_PEEKSIGINFO;
+            // SAFETY: The request reads `range` and writes at most one `siginfo_t` to `info`, which both
+            // outlive the call.
+            unsafe { libc::ptrace(request, tid.as_raw(), &raw const range, info.as_mut_ptr()) != 0 }
+        })
     }
 
     /// Waits for one tracee to stop, and returns the signal of the stop, with any ptrace event in
@@ -311,7 +339,7 @@ mod linux {
         let _ = SigSet::from(WAKEUP).thread_unblock();
     }
 
-    /// Makes [`wait_for_tracee`] fail with `EINTR` on a thread of this process.
+    /// Interrupts [`wait_for_tracee`] on a thread of this process.
     pub(crate) fn wake_tracer(tid: Pid) {
         signal_thread(Pid::this(), tid, WAKEUP as libc::c_int);
     }
@@ -447,6 +475,28 @@ mod linux {
         let pidfd = pidfd.as_raw_fd();
         // SAFETY: The call takes integers.
         own(unsafe { libc::syscall(libc::SYS_pidfd_getfd, pidfd, descriptor, 0) })
+    }
+
+    /// Returns whether two descriptors, each with its process, certainly refer to the same open file. With
+    /// `entry`, the second is an `epoll` instance, and stands for the file that was added to it under that
+    /// number. See kcmp(2).
+    pub(crate) fn is_same_file(
+        first: (Pid, RawFd),
+        second: (Pid, RawFd),
+        entry: Option<RawFd>,
+    ) -> bool {
+        const KCMP_FILE: i32 = 0;
+        const KCMP_EPOLL_TFD: i32 = 7;
+        // The fields of `struct kcmp_epoll_slot`.
+        let slot = [second.1, entry.unwrap_or_default(), 0];
+        let (kind, index) = match entry {
+            Some(_) => (KCMP_EPOLL_TFD, slot.as_ptr().expose_provenance()),
+            None => (KCMP_FILE, second.1 as usize),
+        };
+        let pids = [first.0, second.0].map(Pid::as_raw);
+        let descriptor = first.1 as usize;
+        // SAFETY: The call takes integers, and only reads `slot`, which outlives it.
+        unsafe { libc::syscall(libc::SYS_kcmp, pids[0], pids[1], kind, descriptor, index) == 0 }
     }
 
     /// Returns the beginning of the `tcp_info` of a socket, as the words that `linux/tcp.h` lays out. The

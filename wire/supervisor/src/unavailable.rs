@@ -137,6 +137,22 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn is_current(&self, _: &Threads) -> bool {
+        match self.0 {}
+    }
+
+    pub fn is_still(&self) -> bool {
+        match self.0 {}
+    }
+
+    pub fn attend(&self) {
+        match self.0 {}
+    }
+
+    pub fn stop_parking(&self) {
+        match self.0 {}
+    }
+
     pub fn pass_turn(&self) -> bool {
         match self.0 {}
     }

@@ -8,48 +8,6 @@ use super::Instance;
 use crate::driver::{Clock, Driven, Input, Reaction};
 use crate::{Admission, EventWrite, ProgramError, ServerState, Supervisor, procfs};
 
-/// The shortest and the longest pause between two checks for idleness.
-const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
-
-/// The first pause after an input, if the supervisor reports when the program begins to wait. That
-/// report ends the pause early, so it can be longer than the usual first pause.
-const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
-
-/// The pauses between the checks whether a process is idle. They grow while nothing happens.
-#[derive(Debug, Default)]
-pub(super) struct Backoff {
-    interval: Duration,
-    /// Whether the supervisor has reported since the last input that the program began to wait.
-    is_announced: bool,
-    /// Whether the program has sent something since the last input.
-    has_sent: bool,
-    /// Whether the supervisor reported a wait after the last input that made the program send
-    /// something. That is so if the program waits for its replies with a timeout.
-    announces_after_sending: bool,
-    /// Whether such a report is expected, so that a check before the next pause would be wasted.
-    pauses_first: bool,
-}
-
-impl Backoff {
-    fn note_input(&mut self) {
-        let was_announced = std::mem::take(&mut self.is_announced);
-        if std::mem::take(&mut self.has_sent) {
-            self.announces_after_sending = was_announced;
-        }
-        self.restart(was_announced);
-    }
-
-    fn note_sending(&mut self) {
-        self.has_sent = true;
-        self.restart(self.announces_after_sending && !self.is_announced);
-    }
-
-    fn restart(&mut self, expects_announcement: bool) {
-        self.pauses_first = expects_announcement;
-        self.interval = ANNOUNCEMENT_PATIENCE * u32::from(expects_announcement);
-    }
-}
-
 impl Instance {
     /// Returns what the program has done so far, without finding out whether it is idle. This is for
     /// a program that runs at its own pace.
@@ -112,7 +70,7 @@ impl Driven for Instance {
     }
 
     fn react(&mut self) -> Result<Reaction, ProgramError> {
-        let is_too_early = std::mem::take(&mut self.backoff.pauses_first) && !self.has_exited;
+        let is_too_early = self.backoff.take_pause() && !self.has_exited;
         let is_idle = !is_too_early && self.is_idle()?;
         if !self.activities.is_empty() {
             self.backoff.note_sending();
@@ -134,18 +92,15 @@ impl Driven for Instance {
     }
 
     fn await_change(&mut self) -> Result<Duration, ProgramError> {
-        let interval = self
-            .backoff
-            .interval
-            .clamp(POLL_INTERVALS.0, POLL_INTERVALS.1);
+        let interval = self.backoff.interval();
         // A server with virtual timers may be waiting for one of them.
         if self.is_settled {
             self.pass_time(interval);
         }
         let start = Instant::now();
-        let is_announced = self.wait(interval)?;
-        self.backoff.is_announced |= is_announced;
-        self.backoff.interval = interval * 2 * u32::from(!is_announced);
+        let ignores_traffic = self.backoff.take_trust();
+        let is_announced = self.wait(interval, ignores_traffic)?;
+        self.backoff.note_pause(is_announced);
         Ok(start.elapsed())
     }
 

@@ -17,6 +17,7 @@ use super::paths::LOOKUPS;
 use super::redirect::NAMING_CALLS;
 use super::sleepers::F_SETOWN_EX;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
+use super::wakeups::{OWNER_COMMANDS, OWNER_REQUESTS};
 use super::{file_times, sqlite, template};
 use crate::Config;
 
@@ -106,9 +107,16 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
     let has_virtual_time = environment.is_some_and(|environment| environment.has_virtual_time);
     if has_virtual_time {
         rules.extend(CLOCKS.map(|number| (number, vec![])));
-        // This command affects later threads too, so it must be seen even while no thread takes turns.
-        let commands = rules.entry(libc::SYS_fcntl).or_default();
-        commands.push(rule(1, SeccompCmpOp::Eq, F_SETOWN_EX)?);
+        // These calls lead to signals, so they must be seen even while no thread takes turns.
+        let commands = OWNER_COMMANDS.into_iter().chain([F_SETOWN_EX]);
+        let commands = commands.map(|command| (libc::SYS_fcntl, command));
+        for (number, command) in commands.chain(OWNER_REQUESTS.map(|it| (libc::SYS_ioctl, it))) {
+            let alternatives = rules.entry(number).or_default();
+            alternatives.push(rule(1, SeccompCmpOp::Eq, command)?);
+        }
+        rules.insert(libc::SYS_signalfd4, vec![]);
+        let sends_signal = rule(1, SeccompCmpOp::Ne, 0)?;
+        rules.insert(libc::SYS_pidfd_send_signal, vec![sends_signal]);
     } else if has_virtual_timers {
         let readings = MONOTONIC_CLOCKS.map(|clock| rule(0, SeccompCmpOp::Eq, clock));
         let readings = readings.into_iter().collect::<Result<_, _>>()?;
@@ -118,7 +126,9 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
         let always = TIMERS.into_iter().chain(UNAVAILABLE);
         rules.extend(always.map(|number| (number, vec![])));
         for (number, timeout, _) in WAITS {
+            // A wait without a timeout needs no answer, but its thread can be parked.
             let rule = match timeout {
+                Timeout::Millis(at) if has_virtual_time => rule(at, SeccompCmpOp::Ne, 0)?,
                 Timeout::Millis(at) => SeccompRule::new(vec![
                     differs(at, SeccompCmpArgLen::Dword, 0)?,
                     differs(at, SeccompCmpArgLen::Dword, u32::MAX.into())?,
@@ -127,6 +137,12 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
             };
             rules.insert(number, vec![rule]);
         }
+    }
+    if has_virtual_time {
+        // This leaves out `Call::pause`, which a new copy makes before it has a tracer.
+        let has_descriptors = rule(1, SeccompCmpOp::Ne, 0)?;
+        let alternatives = rules.entry(libc::SYS_ppoll).or_default();
+        alternatives.push(has_descriptors);
     }
     if config.view.as_ref().is_some_and(|view| !view.has_overlay()) {
         rules.extend(lookup_rules(config)?);

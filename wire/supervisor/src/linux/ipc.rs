@@ -38,6 +38,11 @@ pub(super) const IPC: [i64; 13] = [
     libc::SYS_mq_unlink,
 ];
 
+/// Returns whether the call with this number is one of [`SIGNALS`].
+pub(super) fn sends_signal(number: i64) -> bool {
+    SIGNALS.iter().any(|(sender, _)| *sender == number)
+}
+
 /// Returns the process that a descriptor from `pidfd_open` refers to.
 fn process_of_descriptor(tid: Pid, descriptor: i32) -> Option<i32> {
     let text = read(format!("/proc/{tid}/fdinfo/{descriptor}"));

@@ -10,7 +10,8 @@
 //! * `injection` makes a program execute system calls for the supervisor.
 //! * `template` freezes a program that has started, and makes copies of it.
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
-//! * `sleepers` knows which of those threads are still asleep.
+//! * `sleepers` knows which threads are still asleep, from the calls that `wakeups` lets it see.
+//! * `parking` keeps a thread stopped instead of letting it sleep, while `readiness` watches its descriptors.
 //! * `go_stacks` records the stacks from which a Go program writes to its sockets.
 //! * `frequency` keeps Node.js from sleeping in order to measure the speed of the processor.
 //! * `events` stops a thread before it writes an event, and can make that write fail.
@@ -54,9 +55,11 @@ mod memory;
 mod monotonic;
 mod network;
 mod overlay;
+mod parking;
 mod paths;
 mod peers;
 mod ports;
+mod readiness;
 mod redirect;
 mod runtimes;
 mod sleepers;
@@ -68,6 +71,7 @@ mod tracer;
 mod turns;
 mod vdso;
 mod view;
+mod wakeups;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -82,7 +86,6 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, gettid};
-use rustix::event::{EventfdFlags, eventfd};
 
 use self::events::Decision;
 use self::template::Role;
@@ -132,6 +135,7 @@ impl Supervisor {
         }
         sys::trace_on_exec(&mut command, filter);
         Supervisor::start(State::new(config), move |state| {
+            let _spawning = readiness::begin_spawning();
             let leader = Pid::from_raw(command.spawn()?.id() as i32);
             state.add_leader(leader);
             Ok(leader)
@@ -215,8 +219,7 @@ impl Supervisor {
     ) -> io::Result<Supervisor> {
         let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
-        let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
-        let bell = Arc::new(eventfd(0, flags)?);
+        let bell = parking::create_eventfd()?;
         let shared_bell = Arc::clone(&bell);
         let (send_leader, leader) = mpsc::channel();
         let trace = move || {
@@ -243,26 +246,66 @@ impl Supervisor {
         self.leader.as_raw()
     }
 
-    /// Returns the threads of the program. If all that are not held sleep, the supervisor has no work
-    /// pending either.
+    /// Returns the threads of the program. If all that are neither held nor parked sleep, and the result
+    /// [is still current](Self::is_current), the supervisor has no work pending either.
     ///
     /// Returns `None` while the supervisor is switching to another thread after
     /// [`pass_turn`](Self::pass_turn), and once the program has ended.
     pub fn threads(&self) -> Option<Threads> {
         let state = lock(&self.state);
         if state.turn.is_over {
-            // Wake the tracer again. The signal from `pass_turn` is lost if it arrives just before
-            // the tracer begins to wait.
-            sys::wake_tracer(self.tracer_id);
+            state.parking.wake(self.tracer_id);
             return None;
         }
         (!state.threads.is_empty()).then(|| state.list_threads())
     }
 
-    /// Tells the supervisor that all `threads` that are not held have been found asleep at the same
-    /// time. Returns `false`, and ignores that finding, if `threads` is out of date.
+    /// Returns whether `threads` is up to date, and no wait of a parked thread is over.
+    pub fn is_current(&self, threads: &Threads) -> bool {
+        lock(&self.state).is_current(threads.generation)
+    }
+
+    /// Tells the supervisor that all `threads` that are neither held nor parked have been found asleep at
+    /// the same time. Returns `false`, and ignores that finding, unless `threads` [is current](Self::is_current).
     pub fn confirm_asleep(&self, threads: &Threads) -> bool {
-        lock(&self.state).confirm_asleep(threads.generation)
+        let mut state = lock(&self.state);
+        let is_confirmed = state.confirm_asleep(threads.generation);
+        let is_still = is_confirmed && state.may_poll();
+        state.parking.still_generation = is_still.then_some(threads.generation);
+        if is_still && !state.parking.is_polling() {
+            state.parking.wake(self.tracer_id);
+        }
+        is_confirmed
+    }
+
+    /// Returns whether it is certain that no thread has run since the latest [`confirm_asleep`](Self::confirm_asleep).
+    pub fn is_still(&self) -> bool {
+        let state = lock(&self.state);
+        state.parking.still_generation == Some(state.turn.sleepers.generation())
+    }
+
+    /// Resumes the [parked](Threads::parked) threads whose waits are over. The supervisor does not always
+    /// notice that by itself, so call this regularly while the program may run.
+    pub fn attend(&self) {
+        let state = lock(&self.state);
+        if !state.parking.is_polling() && !state.are_parked_threads_blocked() {
+            state.parking.wake(self.tracer_id);
+        }
+    }
+
+    /// Stops [parking](Threads::parked) threads. Call this before the program gets a signal from
+    /// elsewhere, which the supervisor would otherwise notice late.
+    pub fn stop_parking(&self) {
+        self.change(|state| state.parking.is_closed = true);
+    }
+
+    /// Makes a change that can end a wait, and tells the tracer unless a stop will.
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        if state.parking.is_polling() || !state.are_parked_threads_blocked() {
+            state.parking.wake(self.tracer_id);
+        }
     }
 
     /// Returns whether all processes of the program have exited.
@@ -271,7 +314,7 @@ impl Supervisor {
     }
 
     /// Returns a descriptor that the caller can poll to learn that the program may have become
-    /// idle. It becomes readable when a thread begins a timed wait, waits for another thread with which
+    /// idle. It becomes readable when a thread is parked, begins a timed wait, waits for another thread with which
     /// it takes turns, is held back by the supervisor, or exits.
     /// It stays readable until [`reset_bell`](Self::reset_bell) is called.
     pub fn bell(&self) -> BorrowedFd<'_> {
@@ -291,9 +334,8 @@ impl Supervisor {
         let mut state = lock(&self.state);
         let is_waiting = state.held().next().is_some();
         state.turn.is_over = is_waiting;
-        drop(state);
         if is_waiting {
-            sys::wake_tracer(self.tracer_id);
+            state.parking.wake(self.tracer_id);
         }
         is_waiting
     }
@@ -329,10 +371,11 @@ impl Supervisor {
 
     /// Sends `SIGTERM` to the program's first process, unless that has ended.
     pub fn terminate(&self) {
-        let mut state = lock(&self.state);
-        if state.exit_status.is_none() && kill(self.leader, Signal::SIGTERM).is_ok() {
-            state.turn.sleepers.note_disturbance(self.leader);
-        }
+        self.change(|state| {
+            if state.exit_status.is_none() {
+                let _ = state.signal_process(self.leader, Signal::SIGTERM);
+            }
+        });
     }
 
     /// Returns whether the program has read the wall clock since the last call.
@@ -353,15 +396,16 @@ impl Supervisor {
     /// Moves the monotonic clock just past the first timer, and expires that timer. The wall clock
     /// does not move.
     pub fn expire_next(&self) {
-        lock(&self.state).expire_next();
+        self.change(State::expire_next);
     }
 
     /// Like [`expire_next`](Self::expire_next), for a program whose threads are all known to sleep. A
     /// thread whose wait expires runs at once, instead of being held until its turn.
     pub fn expire_next_while_idle(&self) {
-        let mut state = lock(&self.state);
-        state.give_turn_to_next_timer();
-        state.expire_next();
+        self.change(|state| {
+            state.give_turn_to_next_timer();
+            state.expire_next();
+        });
     }
 
     /// Resumes a thread that the scheduler for SQLite has [stopped](crate::sqlite::Stop), for
@@ -482,7 +526,7 @@ impl Supervisor {
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
-        lock(&self.state).kill();
+        self.change(State::kill);
         if let Some(tracer) = self.tracer.take() {
             let _ = tracer.join();
         }

@@ -1,6 +1,6 @@
 //! Knows which threads are still asleep, so that their files in `/proc` need not be read.
 //!
-//! The supervisor sees every system call of the threads that [take turns](super::turns). A thread that
+//! The supervisor [sees the futex calls](super::wakeups) of most threads. A thread that
 //! was found asleep in a virtual sleep, or on a private futex, therefore stays asleep until the
 //! supervisor sees a reason for it to wake up: a futex call with that address, a signal, the end of a
 //! thread, or its timer. This module makes no system call.
@@ -19,11 +19,11 @@ use std::ops::RangeInclusive;
 use nix::libc;
 use nix::unistd::Pid;
 
-use super::ipc::SIGNALS;
+use super::ipc::sends_signal;
 use super::tracer::Call;
 
 /// The numbers of `futex_wake`, `futex_wait` and `futex_requeue`, which are the same on all processors.
-const FUTEX2_CALLS: RangeInclusive<i64> = 454..=456;
+pub(super) const FUTEX2_CALLS: RangeInclusive<i64> = 454..=456;
 
 /// The command of `fcntl` that can direct the `SIGIO` of a descriptor at one thread.
 pub(super) const F_SETOWN_EX: i32 = 15;
@@ -61,7 +61,7 @@ impl Effect {
             }
             // This call can take away a pending signal that has already woken another thread.
             libc::SYS_rt_sigtimedwait => Effect::WakesAny,
-            number if SIGNALS.iter().any(|(sender, _)| *sender == number) => Effect::WakesAny,
+            number if sends_signal(number) => Effect::WakesAny,
             number if FUTEX2_CALLS.contains(&number) => Effect::MovesAny,
             _ => Effect::None,
         }
@@ -85,6 +85,8 @@ pub(super) struct Sleepers {
     /// See [`Threads::generation`](crate::Threads::generation).
     generation: u64,
     has_directed_signals: bool,
+    has_kernel_signals: bool,
+    has_had_signal: bool,
 }
 
 impl Sleepers {
@@ -143,6 +145,26 @@ impl Sleepers {
     pub(super) fn note_directed_signals(&mut self) {
         self.has_directed_signals = true;
         self.threads.clear();
+    }
+
+    /// Notes that the kernel may send signals to a process at any time from now on.
+    pub(super) fn note_kernel_signals(&mut self) {
+        self.has_kernel_signals = true;
+    }
+
+    /// Returns whether the program can get a signal that neither it nor the supervisor has sent, apart
+    /// from `SIGCHLD`.
+    pub(super) fn has_kernel_signals(&self) -> bool {
+        self.has_kernel_signals || self.has_directed_signals
+    }
+
+    /// Notes that a signal may be pending from now on, even for a thread that is stopped or blocks it.
+    pub(super) fn note_signal(&mut self) {
+        self.has_had_signal = true;
+    }
+
+    pub(super) fn has_had_signal(&self) -> bool {
+        self.has_had_signal
     }
 
     fn add(&mut self, tid: Pid, futex: Option<u64>) {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::libc;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::arch::calls;
@@ -105,7 +105,7 @@ pub(super) struct Wait {
     /// The time that an interrupted `ppoll` has left, and that it passes if it is restarted. A new call
     /// with another timeout can have the same registers, because they hold only the timeout's address.
     remainder: Option<Duration>,
-    has_expired: bool,
+    pub(super) has_expired: bool,
     /// Whether [`Supervisor::hold_waits`](super::Supervisor::hold_waits) has suspended the timeout
     /// of this wait, so that only an event such as input can end it.
     is_held: bool,
@@ -248,6 +248,16 @@ pub(super) fn reads_wall_clock(call: &Call) -> bool {
 pub(super) fn polls_without_waiting(call: &Call) -> bool {
     call.number == libc::SYS_ppoll
         && call.memory().read_time(call.args[2], TIMESPEC) == Ok(Duration::ZERO)
+}
+
+/// Returns whether a call is a `poll`, a `ppoll` or an `epoll_wait` that waits without a timeout.
+pub(super) fn has_no_timeout(call: &Call) -> bool {
+    match call.number {
+        calls::SYS_poll => (call.args[2] as i32) < 0,
+        libc::SYS_ppoll => call.args[2] == 0,
+        calls::SYS_epoll_wait | libc::SYS_epoll_pwait => (call.args[3] as i32) < 0,
+        _ => false,
+    }
 }
 
 impl State {
@@ -504,11 +514,14 @@ impl State {
                 if let Some((_, OnExit::EndWait(wait))) = &mut thread.pending {
                     wait.has_expired = true;
                 }
-                sys::interrupt(thread.process, tid);
+                let process = thread.process;
+                if !self.parking.contains(tid) {
+                    sys::interrupt(process, tid);
+                }
                 self.turn.sleepers.remove(tid);
                 Ok(())
             }
-            Timer::Alarm(process) => kill(process, Signal::SIGALRM),
+            Timer::Alarm(process) => self.signal_process(process, Signal::SIGALRM),
             Timer::Descriptor(process, descriptor) => self.set_timerfd(process, descriptor, true),
         };
         // The program has closed the descriptor.

@@ -32,6 +32,7 @@ use super::ipc::IPC;
 use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
+use super::parking::{Entry, Occasion, Parking, Poll, ring};
 use super::peers::PeerSockets;
 use super::redirect::{self, Listing, Redirection};
 use super::sleepers::F_SETOWN_EX;
@@ -40,6 +41,7 @@ use super::template::{self, Forker, Role};
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer, polls_without_waiting};
 use super::turns::{Scheduling, Turn};
 use super::view::OfferedFile;
+use super::wakeups::Futexes;
 use crate::{Attempt, Config, Cost, Target, Usage, sys};
 
 pub(super) const OPTIONS: Options = Options::PTRACE_O_EXITKILL
@@ -125,6 +127,9 @@ pub(super) enum OnExit {
     /// The call was replaced with an `mmap` that allocates a buffer for redirected paths. The
     /// thread now makes its original call again.
     EndScratch,
+    /// The call was replaced with one that installs the [filter for futex calls](super::wakeups). The thread
+    /// now makes its original call again.
+    EndFutexFilter,
     /// The call was a `bind`.
     EndBind,
     /// The call was a `socketpair` of a program that may become a [template].
@@ -215,6 +220,8 @@ pub(super) struct State {
     pub(super) exit_status: Option<ExitStatus>,
     pub(super) stop_count: u64,
     pub(super) turn: Turn,
+    pub(super) parking: Parking,
+    pub(super) futexes: Futexes,
     pub(super) role: Role,
     /// The next work of the tracer thread, if the program has just become a template.
     pub(super) forker: Option<Forker>,
@@ -240,25 +247,35 @@ impl Thread {
 /// eventfd `bell` whenever the program may have become idle.
 pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
     sys::accept_wakeups();
+    let mut poll: Option<Poll> = None;
     loop {
-        let stop = sys::wait_for_tracee();
-        let mut state = lock(state);
-        let has_paused = match stop {
-            Ok((tid, status)) => {
-                Cost::Stop.count();
-                state.stop_count += 1;
-                state.handle(tid, status);
-                state.threads.get(&tid).is_none_or(Thread::is_waiting)
-                    || state.turn.sleepers.contains(tid)
-            }
-            Err(Errno::EINTR) => false,
-            Err(_) => return,
+        let occasion = poll.take().map_or(Occasion::Stop, Poll::wait);
+        let stop = match occasion {
+            Occasion::Stop => sys::wait_for_tracee(true),
+            Occasion::Ready(_) => Ok(None),
+            Occasion::Silence => sys::wait_for_tracee(false),
         };
+        let Ok(stop) = stop else {
+            return;
+        };
+        let mut state = lock(state);
+        if let Some((tid, status)) = stop {
+            Cost::Stop.count();
+            state.stop_count += 1;
+            state.handle(tid, status);
+        }
+        state.release_woken(&occasion);
+        let has_paused = stop.is_some_and(|(tid, _)| {
+            state.threads.get(&tid).is_none_or(Thread::is_waiting)
+                || state.turn.sleepers.contains(tid)
+                || state.parking.contains(tid)
+        });
         state.pass_turn();
+        poll = state.next_poll();
         let forker = state.forker.take();
         drop(state);
         if has_paused || forker.is_some() {
-            let _ = rustix::io::write(bell, &1_u64.to_ne_bytes());
+            ring(bell);
         }
         if let Some(forker) = forker {
             forker.serve();
@@ -300,6 +317,8 @@ impl State {
             exit_status: None,
             stop_count: 0,
             turn: Turn::default(),
+            parking: Parking::default(),
+            futexes: Futexes::default(),
             role,
             forker: None,
             unannounced: BTreeSet::new(),
@@ -415,6 +434,7 @@ impl State {
     /// Kills all tracees, and those that appear later.
     pub(super) fn kill(&mut self) {
         self.is_killed = true;
+        self.parking.is_closed = true;
         // This closes the channel on which the tracer of a template waits for requests.
         self.role = Role::Ordinary;
         let processes = self.threads.values().map(|thread| thread.process);
@@ -426,7 +446,11 @@ impl State {
     fn handle(&mut self, tid: Pid, status: i32) {
         if !libc::WIFSTOPPED(status) {
             self.end_sqlite_thread(tid);
-            self.threads.remove(&tid);
+            if self.threads.remove(&tid).is_none_or(|it| it.process == tid) {
+                self.turn.sleepers.note_signal();
+            }
+            self.parking.forget(tid);
+            self.futexes.forget(tid);
             self.turn.sleepers.note_disturbance(tid);
             self.unannounced.remove(&tid);
             self.leaving.remove(&tid);
@@ -439,6 +463,8 @@ impl State {
             }
             return;
         }
+        // A parked thread can stop again only if another one has taken over its ID with `execve`.
+        self.parking.forget(tid);
         if self.is_killed {
             let _ = kill(tid, Signal::SIGKILL);
             return;
@@ -452,8 +478,9 @@ impl State {
             return;
         }
         let mut signal = 0;
+        let mut entry = None;
         let _ = match (status >> 16, libc::WSTOPSIG(status)) {
-            (libc::PTRACE_EVENT_SECCOMP, _) => self.enter_call(tid),
+            (libc::PTRACE_EVENT_SECCOMP, _) => self.enter_call(tid).map(|it| entry = it),
             (libc::PTRACE_EVENT_EXEC, _) => self.end_exec(tid),
             // Each new thread begins with this stop if the process was attached with
             // `PTRACE_SEIZE`.
@@ -473,7 +500,7 @@ impl State {
             }
         };
         if self.forker.is_none() {
-            self.resume(tid, signal);
+            self.resume_from(tid, signal, entry);
         }
     }
 
@@ -487,6 +514,8 @@ impl State {
         self.end_sqlite_thread(tid);
         self.go_stacks.forget(tid);
         self.closes.forget(tid);
+        self.futexes.forget(tid);
+        self.release_all();
         // The thread that called `execve` has taken over the ID of its process, and is alone.
         self.threads
             .retain(|other, thread| *other == tid || thread.process != tid);
@@ -531,26 +560,35 @@ impl State {
         Ok(())
     }
 
-    fn enter_call(&mut self, tid: Pid) -> nix::Result<()> {
-        let mut registers = Registers::read(tid)?;
+    /// Answers an intercepted call. Returns `None` if the thread has left the entry of that call.
+    fn enter_call(&mut self, tid: Pid) -> nix::Result<Option<Entry>> {
+        let original = Registers::read(tid)?;
+        let mut registers = original;
         let call = registers.call();
-        if polls_without_waiting(&call) {
-            return Ok(());
+        let entry = |changed, is_applied| {
+            Some(Entry {
+                original,
+                changed,
+                is_applied,
+            })
+        };
+        if self.observe(&call) || polls_without_waiting(&call) {
+            return Ok(entry(original, true));
         }
         let answer = self.answer(&call);
         if self.thread(tid).clock_streak == 0 {
             self.clock.monotonic.end_busy_wait();
         }
         match answer.unwrap_or_else(|errno| Answer::Return(-(errno as i64))) {
-            Answer::Proceed => return Ok(()),
-            Answer::Freeze => return self.freeze(tid),
+            Answer::Proceed => return Ok(entry(original, true)),
+            Answer::Freeze => return self.freeze(tid).map(|()| None),
             Answer::Return(result) => registers.skip_call(result),
             Answer::Change(changed, on_exit) => {
                 registers.replace_call(&changed);
                 self.thread(tid).pending = Some((call, on_exit));
             }
         }
-        registers.write()
+        Ok(entry(registers, false))
     }
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
@@ -573,6 +611,9 @@ impl State {
             return Ok(answer);
         }
         if let Some(answer) = self.offer_frequency(call)? {
+            return Ok(answer);
+        }
+        if let Some(answer) = self.watch_futexes(call)? {
             return Ok(answer);
         }
         let redirected = match self.redirect(call)? {
@@ -651,6 +692,12 @@ impl State {
                 return repeat();
             }
             OnExit::Repeat => return repeat(),
+            OnExit::EndFutexFilter => {
+                if result == 0 {
+                    self.begin_seeing_futexes(tid);
+                }
+                return repeat();
+            }
             OnExit::SeparateConnection => separate_connection(&call, result),
             OnExit::ReplaceFileTimes => {
                 if result == 0 {

@@ -21,10 +21,13 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use super::arch::Registers;
+use super::ipc::sends_signal;
+use super::parking::Entry;
 use super::runtimes::{has_managed_runtime, has_node_interface};
 use super::sleepers::Sleepers;
 use super::time::Timer;
 use super::tracer::{Call, OnExit, State, Thread};
+use super::wakeups::Futexes;
 use crate::{Threads, sys};
 
 /// How a thread is scheduled.
@@ -67,7 +70,7 @@ pub(super) struct Turn {
 }
 
 impl Thread {
-    fn takes_turns(&self) -> bool {
+    pub(super) fn takes_turns(&self) -> bool {
         matches!(self.scheduling, Scheduling::Resumed | Scheduling::Held(_))
     }
 
@@ -87,7 +90,11 @@ impl State {
         }
         let scheduling = match self.threads[&creator].scheduling {
             Scheduling::Free if has_managed_runtime(creator) => {
-                self.thread(creator).needs_open_filter = has_node_interface(creator);
+                let is_node = has_node_interface(creator);
+                self.thread(creator).needs_open_filter = is_node;
+                if is_node && self.futexes == Futexes::Unseen {
+                    self.futexes = Futexes::Wanted(self.threads[&creator].process);
+                }
                 Scheduling::Managed
             }
             Scheduling::Managed => Scheduling::Managed,
@@ -103,10 +110,30 @@ impl State {
     /// threads run one at a time and this thread is not the selected one, it stays stopped until it
     /// is selected.
     pub(super) fn resume(&mut self, tid: Pid, signal: i32) {
+        self.resume_from(tid, signal, None);
+    }
+
+    /// Like [`resume`](Self::resume), but a thread at the `entry` of a wait may be [parked](super::parking).
+    pub(super) fn resume_from(&mut self, tid: Pid, signal: i32, mut entry: Option<Entry>) {
+        // The kernel would not choose a parked thread to take the signal.
+        if entry.is_some_and(|entry| sends_signal(entry.changed.call().number)) {
+            self.turn.sleepers.note_signal();
+            self.release_all();
+        }
+        if self.threads[&tid].takes_turns() {
+            entry.iter_mut().for_each(Entry::apply);
+        }
+        let mut run = move |state: &mut State, stops_at_exit| {
+            if !entry.is_some_and(|entry| state.park(entry)) {
+                entry.iter_mut().for_each(Entry::apply);
+                sys::resume(tid, stops_at_exit, signal);
+            }
+        };
         let thread = &self.threads[&tid];
         if !thread.takes_turns() {
-            self.turn.sleepers.note_disturbance(tid);
-            return sys::resume(tid, thread.pending.is_some(), signal);
+            let is_pending = thread.pending.is_some();
+            let is_tracked = self.note_free_stop(tid, signal, entry);
+            return run(self, is_pending || is_tracked);
         }
         let is_own_turn = thread.number == self.turn.number;
         let call = self.note_call(tid, signal);
@@ -115,7 +142,7 @@ impl State {
         let yields = call.is_some_and(|call| call.number == libc::SYS_sched_yield);
         self.turn.is_vacant |= is_own_turn && yields;
         if is_own_turn && !self.turn.is_vacant {
-            sys::resume(tid, true, signal);
+            run(self, true);
         } else {
             self.thread(tid).scheduling = Scheduling::Held(signal);
         }
@@ -142,11 +169,14 @@ impl State {
     pub(super) fn list_threads(&self) -> Threads {
         let mut threads = Threads {
             generation: self.turn.sleepers.generation(),
+            sees_signals: self.sees_all_wakeups(),
             ..Threads::default()
         };
         for (tid, thread) in &self.threads {
             let list = if thread.is_held() {
                 &mut threads.held
+            } else if self.parking.contains(*tid) {
+                &mut threads.parked
             } else if self.turn.sleepers.is_asleep(*tid) {
                 &mut threads.asleep
             } else {
@@ -157,17 +187,22 @@ impl State {
         threads
     }
 
+    /// See [`Supervisor::is_current`](super::Supervisor::is_current).
+    pub(super) fn is_current(&self, generation: u64) -> bool {
+        generation == self.turn.sleepers.generation() && self.are_parked_threads_blocked()
+    }
+
     /// See [`Supervisor::confirm_asleep`](super::Supervisor::confirm_asleep).
     pub(super) fn confirm_asleep(&mut self, generation: u64) -> bool {
         debug_assert!(!self.turn.has_missed_wakeup, "a thread has woken unnoticed");
-        if generation != self.turn.sleepers.generation() {
+        if !self.is_current(generation) {
             return false;
         }
         // With real clocks, a program can wake its threads through POSIX timers and io_uring.
-        let has_virtual_time = self.config.environment.is_some_and(|e| e.has_virtual_time);
-        // The futex calls of a thread that does not take turns go unseen. They can reach its own
-        // process, and the parent process if the two share their memory.
-        let unseen = self.threads.values().filter(|thread| !thread.takes_turns());
+        let has_virtual_time = self.has_virtual_time();
+        // The futex calls that go unseen can reach the process of their thread, and the parent
+        // process if the two share their memory.
+        let unseen = self.threads.values().filter(|it| !self.sees_futexes_of(it));
         let reachable = unseen.flat_map(|thread| [Some(thread.process), thread.parent]);
         let reachable: Vec<Pid> = reachable.flatten().collect();
         let is_trackable = |thread: &Thread| {
