@@ -102,8 +102,17 @@ impl Detector {
     ) -> Change {
         self.forget_ended(threads);
         self.waits.clear();
-        let has_signal = !threads.sees_signals && self.may_have_signal(&threads.asleep);
-        let doubted = if has_signal { &threads.asleep[..] } else { &[] };
+        // A main thread that exits may have ended its process. The supervisor learns that only once
+        // another thread has had a processor on which to exit.
+        let is_zombie = |id: &ThreadId| self.threads.get(&id.1).is_some_and(|t| t.files.is_zombie);
+        let may_be_ending = threads.uncertain.iter().any(is_zombie);
+        if may_be_ending && !threads.parked.is_empty() {
+            supervisor.inspect(|supervisor| supervisor.stop_parking());
+            return Change::Awake;
+        }
+        let has_doubt =
+            may_be_ending || (!threads.sees_signals && self.may_have_signal(&threads.asleep));
+        let doubted = if has_doubt { &threads.asleep[..] } else { &[] };
         let mut change = Change::None;
         for &id in threads.uncertain.iter().chain(doubted) {
             change = change.max(self.read(id));

@@ -24,8 +24,8 @@ fn can_watch_descriptors() -> bool {
     #[cfg(target_os = "linux")]
     {
         use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
-        let own = pidfd_open(getpid(), PidfdFlags::empty());
-        own.is_ok_and(|own| pidfd_getfd(own, 2, PidfdGetfdFlags::empty()).is_ok())
+        let opened = pidfd_open(getpid(), PidfdFlags::empty());
+        opened.is_ok_and(|pidfd| pidfd_getfd(pidfd, 2, PidfdGetfdFlags::empty()).is_ok())
     }
     #[cfg(not(target_os = "linux"))]
     false
@@ -221,6 +221,23 @@ while poller(stream).poll():
     }
     let parked = 2 * usize::from(can_watch_descriptors());
     assert_eq!(parked_threads(&instance), parked);
+}
+
+#[test]
+fn a_process_that_is_killing_its_parked_threads_is_not_idle() {
+    for script in [
+        "threading.Thread(target=time.sleep, args=[60]).start()\nstream.recv(1)\nos._exit(0)",
+        "threading.Thread(target=lambda: (stream.recv(1), os._exit(0))).start()\ntime.sleep(60)",
+    ]
+    .repeat(3)
+    {
+        let Some(mut instance) = python(script) else {
+            return;
+        };
+        instance.give(BYTE);
+        while !instance.react().unwrap().is_idle {}
+        assert!(instance.has_succeeded(), "{script}");
+    }
 }
 
 #[test]

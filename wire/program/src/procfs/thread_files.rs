@@ -93,6 +93,8 @@ fn status_field<'a>(status: &'a str, label: &str) -> Option<&'a str> {
 #[derive(Debug)]
 pub(crate) struct ThreadFiles {
     is_main: bool,
+    /// Whether this is a main thread that was found to have exited before the others.
+    pub(crate) is_zombie: bool,
     stat: ProcFile,
     schedstat: ProcFile,
     status: ProcFile,
@@ -109,6 +111,7 @@ impl ThreadFiles {
         };
         ThreadFiles {
             is_main: tid == pid,
+            is_zombie: false,
             stat: file("stat"),
             schedstat: file("schedstat"),
             status: file("status"),
@@ -142,7 +145,9 @@ impl ThreadFiles {
         match field("\nState:\t").and_then(|state| state.chars().next()) {
             Some('S') => {}
             // A main thread that has exited stays a zombie until the other threads have exited.
-            Some('Z') if self.is_main && field("\nThreads:\t") != Some("1") => {}
+            Some('Z') if self.is_main && field("\nThreads:\t") != Some("1") => {
+                self.is_zombie = true
+            }
             Some('Z' | 'X') | None => return Err(ErrorKind::NotFound.into()),
             Some(_) => return Ok(None),
         }

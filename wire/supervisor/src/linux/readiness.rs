@@ -149,7 +149,7 @@ impl Watcher {
         let [interest] = *interests else {
             return match interests.len() {
                 0 => Some(Watch::default()),
-                ..=DESCRIPTORS_MAX => Some(Watch::on(self.create(interests)?.0)),
+                1..=DESCRIPTORS_MAX => Some(Watch::on(self.create(interests)?.0)),
                 _ => None,
             };
         };

@@ -450,6 +450,8 @@ impl State {
                 self.turn.sleepers.note_signal();
             }
             self.parking.forget(tid);
+            // The thread may have ended its whole process, and a parked thread would hide that.
+            self.release_all();
             self.futexes.forget(tid);
             self.turn.sleepers.note_disturbance(tid);
             self.unannounced.remove(&tid);
