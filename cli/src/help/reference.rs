@@ -68,6 +68,11 @@ const VARIABLES: [(&str, &str); 17] = [
          or timeout expires. This also requires `ROWLOCK_UNCONFINED=1`.",
     ),
     (
+        "ROWLOCK_FORKS",
+        "With `off`, Rowlock does the imports of a Python program in every run, instead of \
+         [forking](programs.md#starts-of-python) a process that has done them.",
+    ),
+    (
         "ROWLOCK_OPTIONS",
         "Options that are added to every check of a Rust, Python or Node.js test, such as `-v --confirm`. See \
          [examining a failed test](../failures.md#examining-a-failed-test).",

@@ -21,6 +21,7 @@ mod second_thread;
 pub(crate) mod series;
 mod simulated;
 mod source;
+mod witness;
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -152,6 +153,7 @@ pub(crate) struct Episodes<'a> {
     profile: WorkerProfile,
     /// The series in the order in which they count.
     finished: Vec<Finished>,
+    has_begun: bool,
 }
 
 impl<'a> Episodes<'a> {
@@ -175,6 +177,7 @@ impl<'a> Episodes<'a> {
             second_thread: OnceCell::new(),
             profile,
             finished: Vec::new(),
+            has_begun: false,
         }
     }
 
@@ -273,6 +276,16 @@ impl<'a> Episodes<'a> {
             return;
         };
         let limits = self.limits(series, meter);
+        let mut task = self.task(series, meter);
+        // The first series decides whether the others fork. A short one has real starts, and serves as the sample.
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        let sample = (is_first && series.extent == Extent::Profile).then(|| task.clone());
+        if sample.is_some() {
+            task.profile.request_transcripts();
+        } else if is_first {
+            let shortest = self.series(1, Extent::AllPoints, 0, meter);
+            witness::compare(runner, &self.task(shortest, meter), None);
+        }
         let mut stage = Stage::series(series, limits.all + series.grace_steps, meter);
         if is_essential(series) {
             stage = stage.expecting(self.core_estimate(), meter);
@@ -286,12 +299,15 @@ impl<'a> Episodes<'a> {
                 finished
             }
             None if limits.all == 0 && series.fault.is_some() => return,
-            None => runner.run(self.task(series, meter), on_progress, &|used| {
+            None => runner.run(task, on_progress, &|used| {
                 let steps = limits.shrinking_after(used);
                 self.listener.stage(Stage::shrinking(&meter.gauge, steps));
                 steps
             }),
         };
+        if let Some(sample) = sample.filter(|_| !is_decisive(&finished.attempt)) {
+            witness::compare(runner, &sample, Some(&finished));
+        }
         let counts = finished.attempt.found().map(|found| &found.counts);
         meter.add_stage(StageCost {
             activity: stage.activity,

@@ -18,6 +18,7 @@ use std::thread::JoinHandle;
 use rowlock_engine::interrupt::{self, Watcher};
 use rowlock_engine::limits;
 use rowlock_episodes::Series;
+use rowlock_program::forks::{Forks, Purpose};
 use rowlock_program::gauge::Gauge;
 use rowlock_scenarios::scenario::{Body, Launch, SetupStep};
 use rowlock_scenarios::{Case, Scenario};
@@ -153,7 +154,9 @@ impl SecondThread {
         let inputs = (runner.scenario.clone(), case.clone(), options.clone());
         let own = Arc::clone(&shared);
         let gauge = gauge.clone();
+        let forks = Forks::current();
         let handle = options.threads.spawn(move || {
+            let _forks = forks.map(|forks| forks.enter(Purpose::RealEpisodes));
             let (scenario, case, options) = &inputs;
             serve(scenario, case, options, &own, &sender, &gauge);
         })?;

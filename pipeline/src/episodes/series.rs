@@ -17,6 +17,7 @@ use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Counts, Exploration, Verdict};
 use rowlock_model::work::{self, Allowance};
 use rowlock_oracle::PropertyFacts;
+use rowlock_program::forks::Forks;
 use rowlock_scenarios::scenario::{Property, Test, When};
 use rowlock_scenarios::{Case, Scenario};
 
@@ -57,6 +58,7 @@ pub(super) fn is_decisive(attempt: &Attempt) -> bool {
 }
 
 /// A series with everything else on which its result depends, so that any thread can run it.
+#[derive(Clone)]
 pub(super) struct Task {
     pub(super) series: Series,
     pub(super) limits: TaskLimits,
@@ -182,7 +184,7 @@ impl<'a> Runner<'a> {
         let series = task.series;
         let mut profile = task.profile;
         let before = work::spent();
-        let _allowance = Allowance::part(task.limits.all);
+        let allowance = Allowance::part(task.limits.all);
         let shrinking_steps = &|| shrinking_steps(work::spent() - before);
         let mut attempt = catch_panic(self.scenario, || {
             let source = &mut Source::Search {
@@ -194,11 +196,15 @@ impl<'a> Runner<'a> {
             self.run_series(source, false)
         });
         events::reject_misread_lines(&self.case, &mut attempt);
+        let used = work::spent() - before;
+        // Within this allowance, the steps of the witness would count against the check.
+        drop(allowance);
+        super::witness::confirm(self, &mut attempt);
         Finished {
             attempt,
             series,
             profile,
-            used: work::spent() - before,
+            used,
         }
     }
 
@@ -252,6 +258,7 @@ impl<'a> Runner<'a> {
             options,
             ..
         } = self;
+        let _purpose = Forks::current().map(|forks| forks.enter(source.purpose()));
         let mut case = Cow::Borrowed(case);
         if let Source::Saved(_, Some(order)) = source {
             case.to_mut().bounds = order.narrow(&self.case.bounds);

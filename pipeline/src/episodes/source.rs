@@ -2,6 +2,7 @@
 
 use rowlock_episodes::{Episodes, Example, Replayed, SavedEpisodes, Series, WorkerProfile};
 use rowlock_explorer::{OnProgress, Progress};
+use rowlock_program::forks::Purpose;
 
 use crate::Exploration;
 use crate::saved_order::SavedOrder;
@@ -31,6 +32,14 @@ impl Source<'_, '_> {
             Source::Search { series, .. } => *series,
             Source::Saved(episodes, _) => episodes.series(),
             Source::Example(example) => example.series(),
+        }
+    }
+
+    /// Returns what the programs are started for. A counterexample is repeated with real starts.
+    pub(super) fn purpose(&self) -> Purpose {
+        match self {
+            Source::Saved(..) => Purpose::RealEpisodes,
+            Source::Search { .. } | Source::Example(_) => Purpose::Episodes(self.series().seed),
         }
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod check;
 mod clock_use;
 mod cross_check;
 mod fallback;
+pub(crate) mod forks;
 mod live;
 mod locations;
 mod older_version;

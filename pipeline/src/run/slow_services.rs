@@ -14,11 +14,13 @@ use crate::{Note, Verdict};
 static SEARCHES: RwLock<()> = RwLock::new(());
 
 /// Returns the result of `search`. If that is a failure, and a timer has fired while a service may have owed a
-/// response, returns the result of a repetition that waits for such responses instead.
+/// response, returns the result of a repetition that waits for such responses instead. Each search may
+/// [fork](super::forks) its programs.
 pub(super) fn search_with_control<E>(
     case: &Case,
     mut search: impl FnMut() -> Result<Attempt, E>,
 ) -> Result<Attempt, E> {
+    let mut search = || super::forks::search_with_forks(&mut search);
     if !may_use_services(case) {
         return search();
     }
@@ -72,7 +74,7 @@ fn may_use_services(case: &Case) -> bool {
 }
 
 /// Returns whether a result blames the programs. They may also have timed out before they reached their subject.
-fn is_failure(attempt: &Attempt) -> bool {
+pub(super) fn is_failure(attempt: &Attempt) -> bool {
     match &attempt.outcome {
         CaseOutcome::Done(found, _) => {
             found.violations().next().is_some() || matches!(found.verdict, Verdict::Vacuous(_))

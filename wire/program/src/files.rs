@@ -270,7 +270,7 @@ impl PrivateView {
         }
         let bytecode = python::bytecode_directory();
         let mut variables =
-            Vec::from_iter(bytecode.map(|path| ("PYTHONPYCACHEPREFIX", path.into())));
+            Vec::from_iter(bytecode.map(|path| (python::BYTECODE_VARIABLE, path.into())));
         if !view.overlay_covers(&std::env::temp_dir()) {
             variables.push(("TMPDIR", temporary.into()));
         }

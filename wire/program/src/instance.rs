@@ -220,7 +220,12 @@ impl Instance {
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
-        let mut process = Process::start(kind, addresses, config, view, &variables)?;
+        let fork = crate::forks::Start::plan(program, &config)
+            .and_then(|start| start.fork(endpoint, &config, view.as_ref(), &variables));
+        let mut process = match fork {
+            Some(fork) => fork,
+            None => Process::start(kind, addresses, config, view, &variables)?,
+        };
         process.events.unclear_lines.clone_from(unclear_lines);
         Ok(Instance {
             stack_logger,
@@ -268,7 +273,8 @@ impl Instance {
 
     /// Returns the address that the program was given.
     pub fn endpoint(&self) -> Endpoint {
-        self.sockets.endpoint()
+        let prelude = self.process.prelude.as_ref();
+        prelude.map_or_else(|| self.sockets.endpoint(), |it| it.endpoint())
     }
 
     /// Returns the port of the program's end of an open connection.

@@ -32,6 +32,7 @@ mod endpoint;
 mod events;
 mod files;
 mod fork;
+pub mod forks;
 pub mod gauge;
 mod http;
 mod identify;

@@ -104,6 +104,14 @@ impl Output {
         })
     }
 
+    /// Returns the output of a fork, which has printed the same so far, but continues in other pipes.
+    pub(crate) fn continued_in(&self, pipes: Pipes) -> io::Result<Output> {
+        let mut output = self.clone();
+        output.stdout.pipe = Stream::new(pipes.stdout)?.pipe;
+        output.stderr.pipe = Stream::new(pipes.stderr)?.pipe;
+        Ok(output)
+    }
+
     /// Reads what is available. Returns whether there was any, which may have unblocked the program.
     pub(crate) fn read(&mut self) -> bool {
         let printed = self.stdout.read();

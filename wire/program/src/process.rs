@@ -2,7 +2,9 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, ErrorKind, PipeReader, PipeWriter};
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Write};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{self, Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -10,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::work;
-use rowlock_supervisor::{Config, Cost, Supervisor, Threads};
+use rowlock_supervisor::{Config, Cost, PRELUDE_DESCRIPTOR, Supervisor, Threads};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
 
 use crate::events::{self, Events};
 use crate::files::PrivateView;
 use crate::fork::{Control, ForkRequest};
+use crate::forks::Frozen;
 use crate::output::{Output, Pipes};
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
@@ -71,9 +74,11 @@ pub(crate) struct Process {
     is_interrupted: bool,
     /// Whether the program has finished starting, as `begin_work` declares.
     is_working: bool,
-    /// The program's private view of the file system. It is dropped last, because its directory
+    /// The program's private view of the file system. It is dropped late, because its directory
     /// contains the pipe for events.
     pub(crate) view: Option<Arc<PrivateView>>,
+    /// The prelude that the program continues, which has to outlive its process.
+    pub(crate) prelude: Option<Arc<Frozen>>,
 }
 
 /// The addresses that a program is given: that of its database and, for an HTTP server, the port at
@@ -83,6 +88,15 @@ pub(crate) struct Addresses {
     pub(crate) database: Endpoint,
     /// The port at which it is to listen, if it is an HTTP server.
     pub(crate) http_port: Option<u16>,
+}
+
+/// Returns the executable for the first word of a command that runs in `directory`.
+pub(crate) fn executable(word: &str, directory: Option<&Path>) -> io::Result<PathBuf> {
+    match directory {
+        // Platforms differ in which directory a relative executable is resolved against.
+        Some(directory) if word.contains('/') => path::absolute(directory.join(word)),
+        _ => Ok(PathBuf::from(word)),
+    }
 }
 
 impl Process {
@@ -135,11 +149,7 @@ impl Process {
         let with_port = |word: &String| word.replace("{port}", port.as_deref().unwrap_or("{port}"));
         let argv: Vec<String> = argv.iter().map(with_port).collect();
         let (executable, arguments) = argv.split_first().ok_or(ProgramError::EmptyCommand)?;
-        let executable = match directory {
-            // Platforms differ in which directory a relative executable is resolved against.
-            Some(d) if executable.contains('/') => path::absolute(d.join(executable))?,
-            _ => PathBuf::from(executable),
-        };
+        let executable = self::executable(executable, directory)?;
         let mut command = Command::new(&executable);
         if config.sqlite.is_some() {
             // A child whose `exec` fails reports that with `write`, which the filter for SQLite denies until the
@@ -183,10 +193,11 @@ impl Process {
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         config.event_pipe = Some(events.path.clone());
         let is_closure = arguments.first().is_some_and(|word| word == CLOSURE_OPTION);
-        work::charge(if is_closure {
-            FORK_STEPS
-        } else {
-            COMMAND_STEPS
+        work::charge(match config.prelude {
+            // Which start has to run a prelude depends on the timing of threads.
+            Some(_) => 0,
+            None if is_closure => FORK_STEPS,
+            None => COMMAND_STEPS,
         });
         let mut process = Process::launch(command, config, events)?;
         process.stdin = stdin;
@@ -236,7 +247,53 @@ impl Process {
         let mut copy = Process::new(leader, tree, self.events.clone());
         copy.output = self.output.clone();
         copy.view = self.view.clone();
+        copy.prelude = self.prelude.clone();
         Ok(copy)
+    }
+
+    /// Starts a [fork](Supervisor::fork) of a frozen prelude in `view`, and changes its `variables`.
+    pub(crate) fn fork_prelude(
+        &self,
+        mut config: Config,
+        view: &Arc<PrivateView>,
+        variables: &[(&str, OsString)],
+    ) -> Result<Process, ProgramError> {
+        let prelude = self
+            .supervisor()
+            .ok_or(io::Error::from(ErrorKind::Unsupported))?;
+        let events = Events::create(Some(view.directory()))?;
+        config.view = Some(Arc::clone(&view.view));
+        config.event_pipe = Some(events.path.clone());
+        let (stdout, stdout_writer) = io::pipe()?;
+        let (stderr, stderr_writer) = io::pipe()?;
+        let pipes = Pipes {
+            stdout: stdout.into(),
+            stderr: stderr.into(),
+        };
+        let output = self.output.continued_in(pipes)?;
+        let (leader, tree) = watchdog::register(|name, value| {
+            let own = [
+                (name, value.into()),
+                (events::PATH_VARIABLE, events.path.clone().into()),
+            ];
+            let (entries, mut writer) = io::pipe()?;
+            for (name, value) in variables.iter().chain(&own) {
+                writer.write_all(&[name.as_bytes(), b"=", value.as_bytes(), b"\0"].concat())?;
+            }
+            let descriptors = [
+                (1, stdout_writer.as_fd()),
+                (2, stderr_writer.as_fd()),
+                (events::DESCRIPTOR.1, events.writer()),
+                (PRELUDE_DESCRIPTOR, entries.as_fd()),
+            ];
+            drop(writer);
+            Ok(Leader::traced(prelude.fork(config, &descriptors)?))
+        })?;
+        Cost::Copy.count();
+        let mut fork = Process::new(leader, tree, events);
+        fork.output = output;
+        fork.view = Some(Arc::clone(view));
+        Ok(fork)
     }
 
     /// Passes the writes that the supervisor has seen to the reader of events.
@@ -336,6 +393,7 @@ impl Process {
             is_interrupted: false,
             is_working: false,
             view: None,
+            prelude: None,
         }
     }
 

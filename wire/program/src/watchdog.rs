@@ -19,7 +19,7 @@ use crate::ProgramError;
 use crate::tree::Tree;
 
 /// The environment variable by which descendants that left the process group are recognized.
-const MARKER_VARIABLE: &str = "ROWLOCK_INSTANCE";
+pub(crate) const MARKER_VARIABLE: &str = "ROWLOCK_INSTANCE";
 
 /// The shell script that kills the remaining programs, and removes their directories, when this
 /// process ends. `$1` is the prefix of the `ROWLOCK_INSTANCE=...` entry in the environment of every

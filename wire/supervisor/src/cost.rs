@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub enum Cost {
     /// A command was started from its executable. A child of a fork server does not count.
     Start,
-    /// A run began as a [copy](crate::Supervisor::copy) of a program that had already started.
+    /// A run began as a [copy](crate::Supervisor::copy) or a [fork](crate::Supervisor::fork) of a program that had already started.
     Copy,
     /// A thread of a program has stopped for its supervisor, or has ended.
     Stop,

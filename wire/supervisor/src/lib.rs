@@ -52,6 +52,19 @@ pub use sys::inherit_descriptor;
 
 const DNS_PORT: u16 = 53;
 
+/// The descriptor that a program with a [`Prelude`] has to leave open. Its forks get their files through it.
+pub const PRELUDE_DESCRIPTOR: i32 = 200;
+
+/// What to do with the *prelude* of a program, which is the part of its start that is the same in every run.
+/// The program is killed when its prelude ends. It has to report the *points* at which it can be frozen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prelude {
+    /// Find the last point, for [`Supervisor::prelude_length`].
+    Measure,
+    /// Freeze the program at the point with this number, for [`Supervisor::fork`].
+    FreezeAt(u32),
+}
+
 /// The settings of a [`Supervisor`].
 #[derive(Clone, Debug, Default)]
 pub struct Config {
@@ -91,6 +104,8 @@ pub struct Config {
     /// serve as a *template* for [`Supervisor::copy`]. A program that cannot be copied, for example
     /// because it has a second thread, continues as usual. This needs `environment` and `view`.
     pub may_freeze: bool,
+    /// If this is set, the program runs only its prelude. This needs virtual time and `view`.
+    pub prelude: Option<Prelude>,
     /// Whether to record the stack from which a Go process writes to a socket, for
     /// [`Supervisor::go_stack`]. This has no effect unless another setting needs a supervisor.
     pub records_go_stacks: bool,

@@ -151,6 +151,23 @@ mod linux {
         unsafe { command.pre_exec(join) };
     }
 
+    /// Lets the process that `command` starts keep the capabilities for joining the other namespaces of
+    /// its user namespace. It must have been made to [join](join_on_exec) that one.
+    pub(crate) fn keep_joining_on_exec(command: &mut Command) {
+        use rustix::thread::{self, CapabilitySet};
+        let keep = || -> io::Result<()> {
+            let mut sets = thread::capabilities(None)?;
+            sets.inheritable = CapabilitySet::SYS_ADMIN | CapabilitySet::SYS_CHROOT;
+            thread::set_capabilities(None, sets)?;
+            for capability in sets.inheritable {
+                thread::configure_capability_in_ambient_set(capability, true)?;
+            }
+            Ok(())
+        };
+        // SAFETY: The closure makes only system calls.
+        unsafe { command.pre_exec(keep) };
+    }
+
     /// Makes the process that `command` starts enforce a Landlock ruleset on itself.
     pub(crate) fn restrict_on_exec(command: &mut Command, ruleset: OwnedFd) {
         let restrict = move || -> io::Result<()> {

@@ -34,6 +34,10 @@ impl View {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    pub fn is_pristine(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn has_overlay(&self) -> bool {
         match self.0 {}
     }
@@ -98,6 +102,14 @@ impl Supervisor {
     }
 
     pub fn cancel_freezing(&self) {
+        match self.0 {}
+    }
+
+    pub fn prelude_length(&self) -> Option<u32> {
+        match self.0 {}
+    }
+
+    pub fn fork(&self, _: Config, _: &[(i32, BorrowedFd<'_>)]) -> io::Result<Supervisor> {
         match self.0 {}
     }
 

@@ -5,6 +5,8 @@
 //! sends it to a real temporary [directory](bytecode_directory). With that variable, however, Python
 //! ignores the bytecode that pip has installed in `__pycache__`, and no setting makes it look in both
 //! places. The script adds that second lookup, which only reads.
+//!
+//! If the program is to be [forked](crate::forks), the script also runs `prelude.py`.
 
 use std::env;
 use std::ffi::OsString;
@@ -20,6 +22,9 @@ use crate::watchdog;
 
 /// The subdirectory of [`directory`] that contains `sitecustomize.py`.
 const SCRIPT_DIRECTORY: &str = "rowlock-site";
+
+/// The variable that names the [`bytecode_directory`].
+pub(crate) const BYTECODE_VARIABLE: &str = "PYTHONPYCACHEPREFIX";
 
 /// The length up to which Linux reads the `#!` line of a script.
 const SHEBANG_BYTES_MAX: u64 = 256;
@@ -45,6 +50,7 @@ fn create_directory() -> io::Result<TempDir> {
     fs::create_dir(&scripts)?;
     let script = include_str!("sitecustomize.py");
     fs::write(scripts.join("sitecustomize.py"), script)?;
+    fs::write(scripts.join("prelude.py"), include_str!("prelude.py"))?;
     Ok(directory)
 }
 
@@ -79,7 +85,8 @@ pub(crate) fn load_script(command: &mut Command, executable: &Path) {
     command.env("PYTHONPATH", value);
 }
 
-fn starts_python(executable: &Path) -> bool {
+/// Returns whether an executable is Python or a Python script.
+pub(crate) fn starts_python(executable: &Path) -> bool {
     is_interpreter(executable) || first_line(executable).is_some_and(|l| is_python_shebang(&l))
 }
 

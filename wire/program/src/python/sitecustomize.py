@@ -56,4 +56,8 @@ def load_hidden_module():
 if getattr(sys, "pycache_prefix", None):
     fall_back_to_installed_bytecode(sys.pycache_prefix)
 restore_search_path()
+if "ROWLOCK_PRELUDE" in os.environ:
+    with open(os.path.join(DIRECTORY, "prelude.py"), "rb") as source:
+        code = compile(source.read(), source.name, "exec")
+    exec(code, {"__name__": "rowlock_prelude"})
 load_hidden_module()

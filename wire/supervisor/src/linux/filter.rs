@@ -96,7 +96,10 @@ fn select(config: &Config, has_view: bool) -> Result<Rules, BackendError> {
             vec![rule(3, SeccompCmpOp::Eq, libc::MAP_SHARED)?],
         );
     }
-    if config.may_freeze {
+    if config.prelude.is_some() {
+        rules.insert(libc::SYS_gettid, vec![]);
+    }
+    if config.may_freeze || config.prelude.is_some() {
         rules.extend(template::CALLS.map(|number| (number, vec![])));
     }
     if environment.is_some() {

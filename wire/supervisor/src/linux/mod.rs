@@ -130,8 +130,10 @@ impl Supervisor {
         if let Some(view) = &config.view {
             view.enter_on_exec(&mut command)?;
         }
+        let mut state = State::new(config);
+        state.prepare_prelude(&mut command)?;
         sys::trace_on_exec(&mut command, filter);
-        Supervisor::start(State::new(config), move |state| {
+        Supervisor::start(state, move |state| {
             let leader = Pid::from_raw(command.spawn()?.id() as i32);
             state.add_leader(leader);
             Ok(leader)
@@ -169,9 +171,9 @@ impl Supervisor {
         })
     }
 
-    /// Returns whether the program has become a template; see [`Config::may_freeze`].
+    /// Returns whether the program has become a template; see [`Config::may_freeze`] and [`Config::prelude`].
     pub fn is_frozen(&self) -> bool {
-        matches!(lock(&self.state).role, Role::Template(..))
+        matches!(lock(&self.state).role, Role::Template(..) | Role::Frozen(_))
     }
 
     /// Keeps the program from becoming a template, unless it already is one. Call this before the
@@ -191,10 +193,16 @@ impl Supervisor {
     /// Fails if the program is not frozen or has been killed, or if the system is out of resources.
     pub fn copy(&self) -> io::Result<Supervisor> {
         let state = lock(&self.state).fork_template()?;
+        Supervisor::take_over(state, State::begin_copy)
+    }
+
+    /// Supervises a new fork of a frozen program, which `begin` prepares and resumes.
+    fn take_over(
+        state: State,
+        begin: impl FnOnce(&mut State) -> nix::Result<()> + Send + 'static,
+    ) -> io::Result<Supervisor> {
         let pid = state.processes[0];
-        let copy = Supervisor::start(state, move |state| {
-            Ok(state.begin_copy(pid).and(Ok(pid))?)
-        });
+        let copy = Supervisor::start(state, move |state| Ok(begin(state).and(Ok(pid))?));
         copy.inspect_err(|_| {
             let _ = kill(pid, Signal::SIGKILL);
         })

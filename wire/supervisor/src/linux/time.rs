@@ -169,6 +169,11 @@ impl Clock {
         self.wall_ticks.clear();
     }
 
+    /// Makes it as if the wall clock had been set to `micros` before the readings so far.
+    pub(super) fn replace_wall(&mut self, micros: Option<i64>) {
+        self.wall = micros.map(|micros| Duration::from_micros(micros.max(0).unsigned_abs()));
+    }
+
     pub(super) fn wall(&self) -> Duration {
         let real = || {
             SystemTime::now()
@@ -179,7 +184,7 @@ impl Clock {
         self.wall.or(running).unwrap_or_else(real)
     }
 
-    fn read_wall(&mut self, tid: Pid) -> Duration {
+    pub(super) fn read_wall(&mut self, tid: Pid) -> Duration {
         self.is_wall_read = true;
         let ticks = self.wall_ticks.entry(tid).or_default();
         *ticks = WALL_TICKS_MAX.min(*ticks + 1);

@@ -36,7 +36,7 @@ use super::peers::PeerSockets;
 use super::redirect::{self, Listing, Redirection};
 use super::sleepers::F_SETOWN_EX;
 use super::sqlite::separate_connection;
-use super::template::{self, Forker, Role};
+use super::template::{self, Forker, Role, Sequel};
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer, polls_without_waiting};
 use super::turns::{Scheduling, Turn};
 use super::view::OfferedFile;
@@ -216,6 +216,9 @@ pub(super) struct State {
     pub(super) stop_count: u64,
     pub(super) turn: Turn,
     pub(super) role: Role,
+    pub(super) sequel: Sequel,
+    /// The process that has loaded the program, if the program is a fork of that process.
+    pub(super) original: Option<Pid>,
     /// The next work of the tracer thread, if the program has just become a template.
     pub(super) forker: Option<Forker>,
     /// New threads whose first ptrace stop arrived before the event that reports their creation.
@@ -301,6 +304,8 @@ impl State {
             stop_count: 0,
             turn: Turn::default(),
             role,
+            sequel: Sequel::None,
+            original: None,
             forker: None,
             unannounced: BTreeSet::new(),
             threads_created: 0,
@@ -311,7 +316,7 @@ impl State {
 
     /// Returns the state of `fork`, a fork of the program's only thread that continues as a program
     /// of its own. It has the same virtual process ID, clocks and random numbers.
-    pub(super) fn for_fork(&self, fork: Pid) -> State {
+    pub(super) fn for_fork(&self, fork: Pid, config: Config) -> State {
         let original = &self.threads[&self.processes[0]];
         let thread = Thread {
             process: fork,
@@ -329,7 +334,8 @@ impl State {
             turn: self.turn.clone(),
             threads_created: self.threads_created,
             has_options: true,
-            ..State::new(self.config.clone())
+            original: self.original.or(Some(original.process)),
+            ..State::new(config)
         }
     }
 
@@ -513,6 +519,7 @@ impl State {
         if Path::new(&format!("/proc/{process}/task/{child}")).exists() {
             self.add_thread(child, process, parent, random);
             self.schedule_new_thread(tid, child);
+            self.end_prelude();
         } else if is_released {
             // Record the child as one of the program's processes, so that its parent is still
             // allowed to send it signals.
@@ -554,7 +561,10 @@ impl State {
     }
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
-        // This comes first, because a pause must not end the streak of clock readings.
+        if let Some(answer) = self.watch_prelude(call) {
+            return Ok(answer);
+        }
+        // This comes early, because a pause must not end the streak of clock readings.
         if let Some(pause) = self.watch_busy_wait(call) {
             return Ok(pause);
         }

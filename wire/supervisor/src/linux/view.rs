@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use landlock::{ABI, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, path_beneath_rules};
@@ -54,6 +55,8 @@ pub struct View {
     /// The saved originals of the changed files, which `roll_back` restores. It is `None` until
     /// `checkpoint` has been called.
     journals: Mutex<Option<Journals>>,
+    /// The result of [`is_pristine`](Self::is_pristine).
+    is_pristine: AtomicBool,
 }
 
 /// The changes to the private copies of a view, and those in its temporary directory.
@@ -212,7 +215,13 @@ impl View {
             temporary_directory: fs::canonicalize(config.temporary_directory)?,
             temporary_files: Tree(File::open(config.temporary_directory)?.into()),
             journals: Mutex::default(),
+            is_pristine: config.base.is_none().into(),
         })
+    }
+
+    /// Returns whether the view shows the real files, because it has no base and no program has changed it.
+    pub fn is_pristine(&self) -> bool {
+        self.is_pristine.load(Ordering::SeqCst)
     }
 
     fn overlay(&self) -> Option<&Overlay> {
@@ -332,6 +341,8 @@ impl View {
     /// it. `path` must be free of `..` and symbolic links. Does nothing before the first
     /// `checkpoint`.
     pub(super) fn save_original(&self, path: &Path, modification: Modification) {
+        self.is_pristine
+            .fetch_and(!self.is_private(path), Ordering::SeqCst);
         let has_copy =
             self.is_in_store(path) || self.overlay().is_some_and(|overlay| overlay.covers(path));
         let Some(journals) = &mut *self.journals() else {

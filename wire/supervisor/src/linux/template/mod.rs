@@ -12,8 +12,12 @@
 //! All copies run in the template's view of the files. The first copy that does something which the
 //! others could notice, such as changing a file, *takes over* that view. The template and its other
 //! copies are then *stale*, and the caller must not use them again.
+//!
+//! Such a template has its seed and time for good. The module `prelude` freezes a program earlier, so that its
+//! forks can have their own.
 
 mod descriptors;
+mod prelude;
 
 use std::fs;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -24,6 +28,7 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use self::descriptors::{Descriptors, SocketPairs};
+pub(super) use self::prelude::Sequel;
 use super::errno;
 use super::injection::Injector;
 use super::ipc::IPC;
@@ -57,6 +62,9 @@ pub(super) enum Role {
     Candidate(SocketPairs),
     Template(Arc<Template>, Sender<ForkRequest>),
     Copy(Arc<Template>),
+    Prelude(Box<prelude::Progress>),
+    /// The program is frozen at the end of its prelude.
+    Frozen(Box<prelude::Frozen>),
 }
 
 /// The description of a frozen program.
@@ -76,7 +84,19 @@ pub(super) struct Forker {
     requests: Receiver<ForkRequest>,
 }
 
+/// Makes the tracer of a frozen program fork it, and returns the ID of the new process.
+fn request_fork(requests: &Sender<ForkRequest>) -> nix::Result<Pid> {
+    let (request, answer) = mpsc::channel();
+    requests.send(request).map_err(|_| Errno::ESRCH)?;
+    answer.recv().map_err(|_| Errno::ESRCH)?
+}
+
 impl Forker {
+    fn new(process: Injector) -> (Forker, Sender<ForkRequest>) {
+        let (sender, requests) = mpsc::channel();
+        (Forker { process, requests }, sender)
+    }
+
     /// Answers requests until the template is killed.
     pub(super) fn serve(mut self) {
         for request in self.requests {
@@ -183,8 +203,10 @@ impl State {
     /// Makes a candidate, which is stopped at the entry of a call, a template if it can be copied.
     /// Otherwise it makes that call when it is resumed.
     pub(super) fn freeze(&mut self, tid: Pid) -> nix::Result<()> {
-        let Role::Candidate(pairs) = std::mem::take(&mut self.role) else {
-            return Ok(());
+        let pairs = match std::mem::take(&mut self.role) {
+            Role::Candidate(pairs) => pairs,
+            Role::Prelude(progress) => return self.freeze_prelude(tid, *progress),
+            _ => return Ok(()),
         };
         if self.threads.len() > 1 || self.processes[0] != tid {
             return Ok(());
@@ -193,21 +215,26 @@ impl State {
         let Ok(descriptors) = self.examine(&mut process, &pairs) else {
             return process.finish();
         };
-        let (sender, requests) = mpsc::channel();
+        let (forker, sender) = Forker::new(process.clone());
         let template = Template {
-            process: process.clone(),
+            process,
             descriptors,
             sole_copy: OnceLock::new(),
         };
         self.role = Role::Template(Arc::new(template), sender);
-        self.forker = Some(Forker { process, requests });
+        self.forker = Some(forker);
         Ok(())
     }
 
     /// Returns the descriptors of a process with one thread. Fails if a copy would differ from it.
     fn examine(&self, process: &mut Injector, pairs: &SocketPairs) -> nix::Result<Descriptors> {
-        let pid = process.pid();
         let descriptors = Descriptors::read(process, pairs, self.config.event_pipe.as_deref())?;
+        self.check_process(process).map(|()| descriptors)
+    }
+
+    /// Fails if a fork of a process with one thread would differ from it in more than its descriptors.
+    fn check_process(&self, process: &mut Injector) -> nix::Result<()> {
+        let pid = process.pid();
         let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).map_err(errno);
         let status = read("status")?;
         let is_empty =
@@ -222,7 +249,7 @@ impl State {
             && ["SigPnd", "ShdPnd"].into_iter().all(is_empty)
             && !process.has_signals()
             && has_only_private_memory(&read("smaps")?, self.threads[&pid].clock_page.is_some());
-        is_copyable.then_some(descriptors).ok_or(NOT_COPYABLE)
+        is_copyable.then_some(()).ok_or(NOT_COPYABLE)
     }
 
     /// Makes a template fork, and returns the state of the copy. The copy waits for
@@ -231,9 +258,7 @@ impl State {
         let Role::Template(template, requests) = &self.role else {
             return Err(Errno::EINVAL);
         };
-        let (request, answer) = mpsc::channel();
-        requests.send(request).map_err(|_| Errno::ESRCH)?;
-        let mut copy = self.for_fork(answer.recv().map_err(|_| Errno::ESRCH)??);
+        let mut copy = self.for_fork(request_fork(requests)?, self.config.clone());
         copy.role = Role::Copy(Arc::clone(template));
         Ok(copy)
     }
@@ -241,21 +266,28 @@ impl State {
     /// Makes the calling thread the tracer of a new copy, and lets the copy run. Before that, it
     /// replaces what the copy shares with its template: the process group, the clock page and the
     /// open files.
-    pub(super) fn begin_copy(&mut self, pid: Pid) -> nix::Result<()> {
+    pub(super) fn begin_copy(&mut self) -> nix::Result<()> {
         let Role::Copy(template) = &self.role else {
             return Err(Errno::EINVAL);
         };
+        let template = Arc::clone(template);
+        let pid = self.processes[0];
         let mut process = template.process.seize_fork(pid)?;
-        process.call(libc::SYS_setpgid, &[])?;
-        if let Some(address) = self.threads[&pid].clock_page {
-            self.clock
-                .monotonic
-                .map_into(&mut process, address, self.config.view.as_deref())?;
-        }
+        self.separate(&mut process)?;
         template.descriptors.recreate(&mut process)?;
         process.finish()?;
         self.resume(pid, 0);
         Ok(())
+    }
+
+    /// Gives a new fork its own process group and clock page.
+    fn separate(&mut self, process: &mut Injector) -> nix::Result<()> {
+        process.call(libc::SYS_setpgid, &[])?;
+        let view = self.config.view.as_deref();
+        let page = self.threads[&process.pid()].clock_page;
+        page.map_or(Ok(()), |address| {
+            self.clock.monotonic.map_into(process, address, view)
+        })
     }
 
     /// Returns whether the program is a template or a copy whose view another copy has taken over.
@@ -272,7 +304,7 @@ impl State {
     /// Returns whether the program is a copy of the process with this real ID. The C library of a
     /// copy has cached that ID as the one of its main thread.
     pub(super) fn is_copy_of(&self, id: i32) -> bool {
-        matches!(&self.role, Role::Copy(template) if template.process.pid().as_raw() == id)
+        self.original == Some(Pid::from_raw(id))
     }
 }
 
