@@ -159,6 +159,13 @@ def test_episodes_on_a_real_server_fork(tmp_path, real_server):
     assert_same_runs(tmp_path, SOURCES["uuid"], options=["--real-server=always"])
 
 
+def test_a_start_that_may_be_a_fork_costs_fewer_steps(tmp_path):
+    forked, _ = compare(tmp_path, "identity = 1")
+    steps = re.search(r"following a job: (\d+) steps, \d+ rounds, 2 starts", forked.report)
+    # Two starts of another command cost 300 steps.
+    assert 200 < int(steps[1]) < 300
+
+
 def test_a_worker_that_notices_a_fork_at_once_gets_real_starts(tmp_path):
     forked, real = compare(tmp_path, "identity = 1", extra="is_fork")
     assert forked.histories == real.histories

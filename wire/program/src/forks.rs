@@ -22,7 +22,6 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock_model::work;
 use rowlock_supervisor::{Config, Environment, Network, Prelude, Supervisor};
 
 use crate::files::PrivateView;
@@ -291,7 +290,6 @@ impl<'a> Start<'a> {
         let fork = process.fork_prelude(config, view, &variables);
         frozen.has_failed.store(fork.is_err(), SeqCst);
         let mut fork = fork.ok()?;
-        work::charge(crate::process::COMMAND_STEPS);
         fork.prelude = Some(Arc::clone(&frozen));
         switch.has_forked.store(true, SeqCst);
         Some(fork)

@@ -220,8 +220,12 @@ impl Instance {
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
-        let fork = crate::forks::Start::plan(program, &config)
-            .and_then(|start| start.fork(endpoint, &config, view.as_ref(), &variables));
+        let fork = crate::forks::Start::plan(program, &config);
+        rowlock_model::work::charge(match fork {
+            Some(_) => crate::price::PRELUDE_STEPS,
+            None => crate::price::of(kind),
+        });
+        let fork = fork.and_then(|start| start.fork(endpoint, &config, view.as_ref(), &variables));
         let mut process = match fork {
             Some(fork) => fork,
             None => Process::start(kind, addresses, config, view, &variables)?,

@@ -44,6 +44,7 @@ mod listener;
 mod network;
 mod output;
 mod peer;
+mod price;
 mod process;
 mod procfs;
 mod python;
@@ -505,7 +506,7 @@ impl Program {
         files: &Files,
     ) -> Result<Box<dyn Driven>, ProgramError> {
         Ok(match &self.in_memory {
-            Some(in_memory) => in_memory.start(self, environment, process::COMMAND_STEPS),
+            Some(in_memory) => in_memory.start(self, environment, price::COMMAND_STEPS),
             None => Box::new(self.start_supervised(environment, allows_network, files)?),
         })
     }

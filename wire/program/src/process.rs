@@ -21,19 +21,9 @@ use crate::files::PrivateView;
 use crate::fork::{Control, ForkRequest};
 use crate::forks::Frozen;
 use crate::output::{Output, Pipes};
+use crate::price::FORK_STEPS;
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
-
-/// The [steps](work) that the start of a command costs. An interpreter that loads a database driver
-/// takes about as long as this many replies.
-pub(crate) const COMMAND_STEPS: u64 = 150;
-
-/// The steps that a start costs if no interpreter has to be loaded: that of a copy, a forked
-/// function or a Rust closure.
-pub(crate) const FORK_STEPS: u64 = 20;
-
-/// The first argument of the command with which the crate `rowlock` starts a closure.
-const CLOSURE_OPTION: &str = "--rowlock-client";
 
 /// The environment variable and value that turn off Python's output buffering. Buffered output
 /// would be lost when the program is killed.
@@ -99,10 +89,21 @@ pub(crate) fn executable(word: &str, directory: Option<&Path>) -> io::Result<Pat
     }
 }
 
+/// Opens an executable. A bare name is looked up in `PATH`.
+pub(crate) fn open_executable(executable: &Path) -> Option<File> {
+    let candidates = if executable.components().count() > 1 {
+        vec![executable.to_owned()]
+    } else {
+        let directories = std::env::var_os("PATH")?;
+        Vec::from_iter(std::env::split_paths(&directories).map(|path| path.join(executable)))
+    };
+    File::open(candidates.iter().find(|path| path.is_file())?).ok()
+}
+
 impl Process {
     /// Starts a command or a forked function in a new process group, and collects its output.
     /// `variables` are added to its environment. `config` configures its supervisor, and `view` is
-    /// its private view of the file system, if any.
+    /// its private view of the file system, if any. The caller charges the [price](crate::price).
     pub(crate) fn start(
         kind: &Kind,
         addresses: Addresses,
@@ -192,13 +193,6 @@ impl Process {
         events.configure(&mut command)?;
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         config.event_pipe = Some(events.path.clone());
-        let is_closure = arguments.first().is_some_and(|word| word == CLOSURE_OPTION);
-        work::charge(match config.prelude {
-            // Which start has to run a prelude depends on the timing of threads.
-            Some(_) => 0,
-            None if is_closure => FORK_STEPS,
-            None => COMMAND_STEPS,
-        });
         let mut process = Process::launch(command, config, events)?;
         process.stdin = stdin;
         process.view = view;
@@ -373,7 +367,6 @@ impl Process {
             let (control, pipes, pid) = Control::start(socket, &request, config)?;
             Ok(((control, pipes), pid))
         })?;
-        work::charge(FORK_STEPS);
         let mut process = Process::new(Leader::Forked(control), tree, events);
         process.view = view;
         process.with_output(pipes)

@@ -54,6 +54,7 @@ impl WarmForkServer {
             ..Config::default()
         };
         let variables = [(SOCKET_VARIABLE, own_socket.clone().into())];
+        rowlock_model::work::charge(crate::price::FORK_STEPS);
         let mut process = Process::fork(socket, function, None, config, view, &variables)?;
         if let Some(supervisor) = process.supervisor() {
             supervisor.begin_work();

@@ -47,7 +47,7 @@ use std::time::{Duration, Instant};
 
 pub use cost::Cost;
 pub use descriptor_limit::{can_spare_descriptor, restore_descriptor_limit};
-pub use platform::{Layer, Supervisor, View, can_confine};
+pub use platform::{Layer, Supervisor, View, can_confine, contains_go};
 pub use sys::inherit_descriptor;
 
 const DNS_PORT: u16 = 53;

@@ -20,6 +20,14 @@ pub fn can_confine() -> bool {
     false
 }
 
+/// Returns whether an executable contains Go's runtime, which is not examined on this system.
+///
+/// # Errors
+/// Never fails.
+pub fn contains_go(_: &std::fs::File) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// The changes that were made in a [`View`].
 #[derive(Debug)]
 pub enum Layer {}

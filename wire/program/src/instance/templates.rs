@@ -15,7 +15,7 @@ use super::Instance;
 use crate::driver::Driven;
 use crate::idle::Detector;
 use crate::idle_signal::IdleSignal;
-use crate::process::FORK_STEPS;
+use crate::price::FORK_STEPS;
 use crate::service::Relay;
 use crate::{Files, Kind, Program, ProgramError, StackLogging, is_confined};
 

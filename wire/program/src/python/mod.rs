@@ -10,7 +10,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -92,13 +92,7 @@ pub(crate) fn starts_python(executable: &Path) -> bool {
 
 /// Returns the start of the first line of an executable. A bare name is looked up in `PATH`.
 fn first_line(executable: &Path) -> Option<String> {
-    let candidates = if executable.components().count() > 1 {
-        vec![executable.to_owned()]
-    } else {
-        let directories = env::var_os("PATH")?;
-        Vec::from_iter(env::split_paths(&directories).map(|path| path.join(executable)))
-    };
-    let file = File::open(candidates.iter().find(|path| path.is_file())?).ok()?;
+    let file = crate::process::open_executable(executable)?;
     let mut lines = BufReader::new(file.take(SHEBANG_BYTES_MAX)).lines();
     lines.next()?.ok()
 }

@@ -85,6 +85,7 @@ use nix::unistd::{Pid, gettid};
 use rustix::event::{EventfdFlags, eventfd};
 
 use self::events::Decision;
+pub use self::runtimes::contains_go;
 use self::template::Role;
 use self::tracer::{State, Thread};
 pub use self::view::{Layer, View, can_confine};

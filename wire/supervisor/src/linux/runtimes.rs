@@ -115,7 +115,10 @@ pub(super) fn exported_address(file: &File, start: u64, symbol: &str) -> io::Res
 }
 
 /// Returns whether an executable or a library contains Go's runtime.
-pub(super) fn contains_go(file: &File) -> io::Result<bool> {
+///
+/// # Errors
+/// Fails if the file cannot be read as an ELF file.
+pub fn contains_go(file: &File) -> io::Result<bool> {
     let (sections, names) = read_sections(file)?;
     let Some(names) = sections.get(names) else {
         return Ok(false);
