@@ -221,7 +221,16 @@ impl Instance {
             ..Config::default()
         };
         let has_virtual_time = config.has_virtual_monotonic_clock();
-        let mut process = Process::start(kind, addresses, config, view, &variables)?;
+        let fork = crate::forks::Start::plan(program, &config);
+        rowlock_model::work::charge(match fork {
+            Some(_) => crate::price::PRELUDE_STEPS,
+            None => crate::price::of(kind),
+        });
+        let fork = fork.and_then(|start| start.fork(endpoint, &config, view.as_ref(), &variables));
+        let mut process = match fork {
+            Some(fork) => fork,
+            None => Process::start(kind, addresses, config, view, &variables)?,
+        };
         process.events.unclear_lines.clone_from(unclear_lines);
         Ok(Instance {
             stack_logger,
@@ -269,7 +278,8 @@ impl Instance {
 
     /// Returns the address that the program was given.
     pub fn endpoint(&self) -> Endpoint {
-        self.sockets.endpoint()
+        let prelude = self.process.prelude.as_ref();
+        prelude.map_or_else(|| self.sockets.endpoint(), |it| it.endpoint())
     }
 
     /// Returns the port of the program's end of an open connection.

@@ -20,6 +20,14 @@ pub fn can_confine() -> bool {
     false
 }
 
+/// Returns whether an executable contains Go's runtime, which is not examined on this system.
+///
+/// # Errors
+/// Never fails.
+pub fn contains_go(_: &std::fs::File) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// The changes that were made in a [`View`].
 #[derive(Debug)]
 pub enum Layer {}
@@ -32,6 +40,10 @@ pub struct View(Infallible);
 impl View {
     pub fn create(_: ViewConfig<'_>) -> io::Result<View> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn is_pristine(&self) -> bool {
+        match self.0 {}
     }
 
     pub fn has_overlay(&self) -> bool {
@@ -98,6 +110,14 @@ impl Supervisor {
     }
 
     pub fn cancel_freezing(&self) {
+        match self.0 {}
+    }
+
+    pub fn prelude_length(&self) -> Option<u32> {
+        match self.0 {}
+    }
+
+    pub fn fork(&self, _: Config, _: &[(i32, BorrowedFd<'_>)]) -> io::Result<Supervisor> {
         match self.0 {}
     }
 
