@@ -183,7 +183,7 @@ impl State {
         } else {
             match self.effect(call, is_leader, progress.first_point.is_some()) {
                 Effect::None => return None,
-                Effect::Observation if is_leader && self.observe(call) => return None,
+                Effect::Observation if is_leader && self.count_observation(call) => return None,
                 Effect::Observation | Effect::End => None,
             }
         };
@@ -226,7 +226,7 @@ impl State {
     }
 
     /// Counts an observation. Returns whether the program may yet be able to repair all of them.
-    fn observe(&mut self, call: &Call) -> bool {
+    fn count_observation(&mut self, call: &Call) -> bool {
         let position = self.thread(call.tid).random.get_word_pos();
         let Role::Prelude(progress) = &mut self.role else {
             return false;
