@@ -183,6 +183,45 @@ fcntl.fcntl(stream, fcntl.F_SETFL, os.O_ASYNC)"
 }
 
 #[test]
+fn a_thread_that_is_released_for_a_signal_leaves_it_to_the_main_thread() {
+    let script = "
+signal.signal(signal.SIGTERM, lambda *_: say('handled'))
+def beat():
+    while True: say(time.sleep(1))
+threading.Timer(1, beat).start()
+time.sleep(60)";
+    let Some(mut instance) = python(script) else {
+        return;
+    };
+    assert_eq!(answer(&mut instance, Input::Timer), "");
+    for _ in 0..20 {
+        assert_eq!(answer(&mut instance, Input::Timer), "None");
+        instance.disrupt(Disruption::Terminate);
+        assert_eq!(settle(&mut instance), "handled");
+    }
+}
+
+#[test]
+fn a_signal_that_a_program_sends_to_itself_interrupts_the_main_thread() {
+    let script = "
+signal.signal(signal.SIGTERM, lambda *_: say('handled'))
+def send():
+    for receiver in os.getpid(), 0, -os.getpid():
+        stream.recv(1)
+        os.kill(receiver, signal.SIGTERM)
+    stream.recv(1)
+    os.system(f'kill {os.getpid()}')
+    stream.recv(1)
+threading.Thread(target=send).start()
+time.sleep(60)";
+    if let Some(mut instance) = python(script) {
+        for step in 0..4 {
+            assert_eq!(answer(&mut instance, BYTE), "handled", "step {step}");
+        }
+    }
+}
+
+#[test]
 fn a_blocked_signal_ends_a_wait_for_a_signalfd() {
     let script = "
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
@@ -211,7 +250,7 @@ def relay():
     while waiter.poll(60):
         say(os.eventfd_read(counter))
 threading.Thread(target=relay).start()
-while poller(stream).poll():
+while poller(stream, select.epoll).poll():
     os.eventfd_write(counter, stream.recv(1)[0])";
     let Some(mut instance) = python(script) else {
         return;

@@ -12,6 +12,7 @@
 //! * `turns` runs the threads of a process one at a time, unless `runtimes` finds a managed runtime in it.
 //! * `sleepers` knows which threads are still asleep, from the calls that `wakeups` lets it see.
 //! * `parking` keeps a thread stopped instead of letting it sleep, while `readiness` watches its descriptors.
+//! * `signals` directs a signal for a process at the thread that would take it outside a check.
 //! * `go_stacks` records the stacks from which a Go program writes to its sockets.
 //! * `frequency` keeps Node.js from sleeping in order to measure the speed of the processor.
 //! * `events` stops a thread before it writes an event, and can make that write fail.
@@ -62,6 +63,7 @@ mod ports;
 mod readiness;
 mod redirect;
 mod runtimes;
+mod signals;
 mod sleepers;
 mod sqlite;
 mod template;
