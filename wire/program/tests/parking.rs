@@ -221,6 +221,22 @@ time.sleep(60)";
     }
 }
 
+/// See "Multithreaded applications" in select(2).
+#[test]
+fn a_poll_outlasts_the_closing_of_its_socket_by_another_thread() {
+    let script = "
+ours, theirs = socket.socketpair()
+waiter = poller(ours)
+threading.Thread(target=lambda: say(waiter.poll(60_000)[0][1] == select.POLLNVAL)).start()
+stream.recv(1)
+ours.close()
+theirs.close()
+stream.recv(1)";
+    if let Some(mut instance) = python(script) {
+        assert_eq!(answer(&mut instance, BYTE), "True");
+    }
+}
+
 #[test]
 fn a_blocked_signal_ends_a_wait_for_a_signalfd() {
     let script = "

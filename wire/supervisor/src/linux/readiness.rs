@@ -110,8 +110,11 @@ impl Watcher {
             libc::SYS_ppoll if fourth != 0 => None,
             libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 if fifth != 0 => None,
             libc::SYS_pselect6 if sixth != 0 => None,
-            calls::SYS_poll | libc::SYS_ppoll => self.watch_poll(call),
-            calls::SYS_select | libc::SYS_pselect6 => self.watch_all(&select_interests(call)?),
+            // These calls keep a file open if another thread closes it, which a watch does not.
+            calls::SYS_poll | libc::SYS_ppoll if is_alone => self.watch_poll(call),
+            calls::SYS_select | libc::SYS_pselect6 if is_alone => {
+                self.watch_all(&select_interests(call)?)
+            }
             calls::SYS_epoll_wait | libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2
                 if third as i32 > 0 =>
             {
