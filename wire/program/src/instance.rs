@@ -990,9 +990,8 @@ impl Instance {
                     return self.detector.confirm(grace);
                 }
                 Change::Ran if !is_known => {}
-                // The tracer has yet to resume a parked thread.
-                Change::Ran => return false,
-                Change::Awake => return false,
+                // If no thread had to be read, the tracer has yet to resume a parked one.
+                Change::Ran | Change::Awake => return false,
             }
         }
         false

@@ -297,19 +297,31 @@ fn a_process_that_is_killing_its_parked_threads_is_not_idle() {
 
 #[test]
 fn a_parked_thread_notices_a_write_by_another_process() {
-    let directory = tempfile::tempdir().unwrap();
-    let pipe = directory.path().join("pipe");
-    let script = format!(
-        "
+    // The supervisor polls by itself only if it knows that no other thread runs.
+    for setup in ["", "threading.Thread(target=stream.recv, args=[1]).start()"] {
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("pipe");
+        let script = format!(
+            "
+{setup}
 os.mkfifo({pipe:?})
-poller(os.open({pipe:?}, os.O_RDWR)).poll(60_000)
+poller(os.open({pipe:?}, os.O_RDWR), select.epoll).poll(60)
 say('woken')
 time.sleep(60)"
-    );
-    if let Some(mut instance) = python(&script) {
-        fs::write(&pipe, "x").unwrap();
+        );
+        let Some(mut instance) = python(&script) else {
+            return;
+        };
+        let caller = fs::canonicalize("/proc/thread-self/stat").unwrap();
+        let writer = std::thread::spawn(move || {
+            while !fs::read_to_string(&caller).unwrap().contains(") S ") {
+                std::thread::yield_now();
+            }
+            fs::write(pipe, "x").unwrap();
+        });
         let activities = instance.poll(Duration::from_secs(86_400)).unwrap();
         assert_eq!(activities, [Activity::Data(CONNECTION, b"woken".into())]);
+        writer.join().unwrap();
     }
 }
 
