@@ -183,6 +183,61 @@ fcntl.fcntl(stream, fcntl.F_SETFL, os.O_ASYNC)"
 }
 
 #[test]
+fn a_thread_that_is_released_for_a_signal_leaves_it_to_the_main_thread() {
+    let script = "
+signal.signal(signal.SIGTERM, lambda *_: say('handled'))
+def beat():
+    while True: say(time.sleep(1))
+threading.Timer(1, beat).start()
+time.sleep(60)";
+    let Some(mut instance) = python(script) else {
+        return;
+    };
+    assert_eq!(answer(&mut instance, Input::Timer), "");
+    for _ in 0..20 {
+        assert_eq!(answer(&mut instance, Input::Timer), "None");
+        instance.disrupt(Disruption::Terminate);
+        assert_eq!(settle(&mut instance), "handled");
+    }
+}
+
+#[test]
+fn a_signal_that_a_program_sends_to_itself_interrupts_the_main_thread() {
+    let script = "
+signal.signal(signal.SIGTERM, lambda *_: say('handled'))
+def send():
+    for receiver in os.getpid(), 0, -os.getpid():
+        stream.recv(1)
+        os.kill(receiver, signal.SIGTERM)
+    stream.recv(1)
+    os.system(f'kill {os.getpid()}')
+    stream.recv(1)
+threading.Thread(target=send).start()
+time.sleep(60)";
+    if let Some(mut instance) = python(script) {
+        for step in 0..4 {
+            assert_eq!(answer(&mut instance, BYTE), "handled", "step {step}");
+        }
+    }
+}
+
+/// See "Multithreaded applications" in select(2).
+#[test]
+fn a_poll_outlasts_the_closing_of_its_socket_by_another_thread() {
+    let script = "
+ours, theirs = socket.socketpair()
+waiter = poller(ours)
+threading.Thread(target=lambda: say(waiter.poll(60_000)[0][1] == select.POLLNVAL)).start()
+stream.recv(1)
+ours.close()
+theirs.close()
+stream.recv(1)";
+    if let Some(mut instance) = python(script) {
+        assert_eq!(answer(&mut instance, BYTE), "True");
+    }
+}
+
+#[test]
 fn a_blocked_signal_ends_a_wait_for_a_signalfd() {
     let script = "
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
@@ -211,7 +266,7 @@ def relay():
     while waiter.poll(60):
         say(os.eventfd_read(counter))
 threading.Thread(target=relay).start()
-while poller(stream).poll():
+while poller(stream, select.epoll).poll():
     os.eventfd_write(counter, stream.recv(1)[0])";
     let Some(mut instance) = python(script) else {
         return;
@@ -242,19 +297,31 @@ fn a_process_that_is_killing_its_parked_threads_is_not_idle() {
 
 #[test]
 fn a_parked_thread_notices_a_write_by_another_process() {
-    let directory = tempfile::tempdir().unwrap();
-    let pipe = directory.path().join("pipe");
-    let script = format!(
-        "
+    // The supervisor polls by itself only if it knows that no other thread runs.
+    for setup in ["", "threading.Thread(target=stream.recv, args=[1]).start()"] {
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("pipe");
+        let script = format!(
+            "
+{setup}
 os.mkfifo({pipe:?})
-poller(os.open({pipe:?}, os.O_RDWR)).poll(60_000)
+poller(os.open({pipe:?}, os.O_RDWR), select.epoll).poll(60)
 say('woken')
 time.sleep(60)"
-    );
-    if let Some(mut instance) = python(&script) {
-        fs::write(&pipe, "x").unwrap();
+        );
+        let Some(mut instance) = python(&script) else {
+            return;
+        };
+        let caller = fs::canonicalize("/proc/thread-self/stat").unwrap();
+        let writer = std::thread::spawn(move || {
+            while !fs::read_to_string(&caller).unwrap().contains(") S ") {
+                std::thread::yield_now();
+            }
+            fs::write(pipe, "x").unwrap();
+        });
         let activities = instance.poll(Duration::from_secs(86_400)).unwrap();
         assert_eq!(activities, [Activity::Data(CONNECTION, b"woken".into())]);
+        writer.join().unwrap();
     }
 }
 
