@@ -74,6 +74,9 @@ pub(crate) fn conclude(
             Error::Interrupted(limit) => Verdict::stopped(limit),
             error => return Err(error),
         },
+        Some(Halt::Failed(_)) if series.is_tentative => {
+            Verdict::stopped("a property may have been violated")
+        }
         Some(Halt::Failed(mut failure)) => {
             if let steps @ 1.. = shrinking_steps() {
                 let _allowance = Allowance::part(steps);

@@ -128,7 +128,13 @@ impl Episodes<'_> {
     ) -> Result<(Exploration, Epilogue), Error> {
         let series = self.series();
         let judge = Judge::new(Roster::of(testbed), testbed.bounds());
-        let runner = Runner::new(testbed, steps_max, series.grace_steps, series.horizon_steps);
+        let runner = Runner::new(
+            testbed,
+            steps_max,
+            series.grace_steps,
+            series.horizon_steps,
+            series.is_tentative,
+        );
         let no_profile = &WorkerProfile::default();
         let no_progress = &mut |_, _| ControlFlow::Continue(());
         match self {

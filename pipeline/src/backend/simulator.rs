@@ -188,10 +188,9 @@ impl Listener for Simulator<'_> {
         };
         config.take_accepted(selected.case, &mut found);
         // A resumed search can still withdraw a violation of `no race`, with other random seeds. A control
-        // can withdraw any violation that follows an early timer, and so can real starts after forks.
+        // can withdraw any violation that follows an early timer.
         if let Verdict::Violated(violation) = &found.verdict
             && rowlock_program::driver::patience::early_timers() == 0
-            && !crate::run::forks::needs_real_starts(result)
             && violation.property != rowlock_model::Guarantee::NoRace
             && selected.case.expect == Expectation::Holds
             && !self.has_reported.replace(true)

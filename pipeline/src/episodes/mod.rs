@@ -153,7 +153,8 @@ pub(crate) struct Episodes<'a> {
     profile: WorkerProfile,
     /// The series in the order in which they count.
     finished: Vec<Finished>,
-    has_begun: bool,
+    /// Whether the next series may fork its workers. It is `None` until the first series has [shown](witness) that.
+    may_fork: Option<bool>,
 }
 
 impl<'a> Episodes<'a> {
@@ -177,7 +178,7 @@ impl<'a> Episodes<'a> {
             second_thread: OnceCell::new(),
             profile,
             finished: Vec::new(),
-            has_begun: false,
+            may_fork: None,
         }
     }
 
@@ -227,6 +228,7 @@ impl<'a> Episodes<'a> {
             budget_left: meter.left_with_overdraft(),
             grace_steps: u64::from(has_table) * meter.overdraft(),
             names_faults: self.case.live.names_faults,
+            is_tentative: false,
             horizon_steps: meter.horizon_limit() + meter.overdraft(),
         };
         // The horizon gets the part of the extension that the limits of the series do not include.
@@ -263,7 +265,10 @@ impl<'a> Episodes<'a> {
 
     fn task(&self, series: Series, meter: &Meter) -> Task {
         Task {
-            series,
+            series: Series {
+                is_tentative: self.may_fork == Some(true),
+                ..series
+            },
             limits: self.limits(series, meter),
             profile: self.profile.clone(),
         }
@@ -276,15 +281,15 @@ impl<'a> Episodes<'a> {
             return;
         };
         let limits = self.limits(series, meter);
+        // A profile serves as the sample for the comparison with forks. Any other first series is too long for that.
+        if self.may_fork.is_none() && series.extent != Extent::Profile {
+            let shortest = self.series(1, Extent::AllPoints, 0, meter);
+            self.may_fork = Some(witness::compare(runner, &self.task(shortest, meter), None));
+        }
         let mut task = self.task(series, meter);
-        // The first series decides whether the others fork. A short one has real starts, and serves as the sample.
-        let is_first = !std::mem::replace(&mut self.has_begun, true);
-        let sample = (is_first && series.extent == Extent::Profile).then(|| task.clone());
+        let sample = self.may_fork.is_none().then(|| task.clone());
         if sample.is_some() {
             task.profile.request_transcripts();
-        } else if is_first {
-            let shortest = self.series(1, Extent::AllPoints, 0, meter);
-            witness::compare(runner, &self.task(shortest, meter), None);
         }
         let mut stage = Stage::series(series, limits.all + series.grace_steps, meter);
         if is_essential(series) {
@@ -305,8 +310,14 @@ impl<'a> Episodes<'a> {
                 steps
             }),
         };
-        if let Some(sample) = sample.filter(|_| !is_decisive(&finished.attempt)) {
-            witness::compare(runner, &sample, Some(&finished));
+        if let Some(sample) = sample {
+            self.may_fork = Some(witness::compare(runner, &sample, Some(&finished)));
+        }
+        witness::withdraw_if_refuted(&mut finished);
+        // The other rows are likely to fail too, and each would run twice.
+        let stops_forking = self.may_fork == Some(true) && is_decisive(&finished.attempt);
+        if stops_forking {
+            self.may_fork = Some(false);
         }
         let counts = finished.attempt.found().map(|found| &found.counts);
         meter.add_stage(StageCost {
@@ -321,8 +332,8 @@ impl<'a> Episodes<'a> {
             histories::append(path, &mut finished);
         }
         let profile = std::mem::take(&mut finished.profile);
-        if self.profile.has_new_horizon(&profile) {
-            // The series that run ahead would repeat that horizon, and so take other steps than on one thread.
+        if stops_forking || self.profile.has_new_horizon(&profile) {
+            // The series that run ahead would fork or repeat that horizon, and so take other steps than on one thread.
             self.second_thread.take();
         }
         self.profile.adopt(series.fault, profile);
@@ -377,6 +388,8 @@ impl<'a> Episodes<'a> {
         if !has_property(self.case, &self.options) {
             // Only an unhandled error can be found, and the verdict is `vacuous` otherwise.
             let faultless = self.series(1, Extent::AllPoints, 0, meter);
+            // A comparison with forks would cost more than this only series.
+            self.may_fork = Some(false);
             return self.run(faultless, meter, on_progress);
         }
         let steps = meter.left().min(Budget::DEFAULT_STEPS) / 10;

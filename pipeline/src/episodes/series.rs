@@ -90,6 +90,8 @@ pub(super) struct Finished {
     pub(super) profile: WorkerProfile,
     /// The number of steps that it has used.
     pub(super) used: u64,
+    /// Whether the series has passed with real starts, after its runs with forks had been different.
+    pub(super) refutes_forks: bool,
 }
 
 impl Finished {
@@ -174,8 +176,21 @@ impl<'a> Runner<'a> {
     }
 
     /// Runs the series of `task`. If it finds a violation, `shrinking_steps` gets the number of steps that it
-    /// has used, and returns the number with which the counterexample is shrunk.
+    /// has used, and returns the number with which the counterexample is shrunk. A tentative series that does not
+    /// pass is [repeated](super::witness) with real starts.
     pub(super) fn run(
+        &self,
+        task: Task,
+        on_progress: &mut OnProgress<'_>,
+        shrinking_steps: &dyn Fn(u64) -> u64,
+    ) -> Finished {
+        super::witness::decide(task, |task| {
+            self.run_once(task, on_progress, shrinking_steps)
+        })
+    }
+
+    /// Like [`run`](Self::run), but never repeats the series.
+    pub(super) fn run_once(
         &self,
         task: Task,
         on_progress: &mut OnProgress<'_>,
@@ -184,7 +199,7 @@ impl<'a> Runner<'a> {
         let series = task.series;
         let mut profile = task.profile;
         let before = work::spent();
-        let allowance = Allowance::part(task.limits.all);
+        let _allowance = Allowance::part(task.limits.all);
         let shrinking_steps = &|| shrinking_steps(work::spent() - before);
         let mut attempt = catch_panic(self.scenario, || {
             let source = &mut Source::Search {
@@ -196,15 +211,12 @@ impl<'a> Runner<'a> {
             self.run_series(source, false)
         });
         events::reject_misread_lines(&self.case, &mut attempt);
-        let used = work::spent() - before;
-        // Within this allowance, the steps of the witness would count against the check.
-        drop(allowance);
-        super::witness::confirm(self, &mut attempt);
         Finished {
             attempt,
             series,
             profile,
-            used,
+            used: work::spent() - before,
+            refutes_forks: false,
         }
     }
 
@@ -576,6 +588,7 @@ pub(crate) mod tests {
             grace_steps: 0,
             horizon_steps: 0,
             names_faults: false,
+            is_tentative: false,
         }
     }
 

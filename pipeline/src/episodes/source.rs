@@ -35,11 +35,13 @@ impl Source<'_, '_> {
         }
     }
 
-    /// Returns what the programs are started for. A counterexample is repeated with real starts.
+    /// Returns what the programs are started for. Only runs that cannot report a violation may fork them.
     pub(super) fn purpose(&self) -> Purpose {
-        match self {
-            Source::Saved(..) => Purpose::RealEpisodes,
-            Source::Search { .. } | Source::Example(_) => Purpose::Episodes(self.series().seed),
+        let series = self.series();
+        if series.is_tentative || matches!(self, Source::Example(_)) {
+            Purpose::Episodes(series.seed)
+        } else {
+            Purpose::RealEpisodes
         }
     }
 

@@ -1,10 +1,11 @@
 //! Lets a check [fork](rowlock_program::forks) its programs, and repeats it if its result could be due to that.
 //!
-//! A search compares each run with the earlier ones, of which the first are real starts. If it has forked and then blames
-//! the programs, even for a difference between their runs, it is repeated with real starts. The episodes have
-//! cheaper witnesses of their own, and the whole check is repeated if one of those disagrees.
+//! A search compares each run with the earlier ones, of which the first are real starts. If a fork differs from those,
+//! the whole check is repeated with real starts. If a search has forked and then blames the programs, only the searches
+//! get real starts in the repetition, because the episodes have witnesses of their own.
 
-use rowlock_program::forks::{Forks, Purpose};
+use rowlock_model::leftover::LeftoverKind;
+use rowlock_program::forks::{Forks, Purpose, Reach};
 
 use super::Attempt;
 use super::slow_services::is_failure;
@@ -15,37 +16,56 @@ use crate::{IncompleteReason, Verdict};
 pub(super) fn search_with_forks<E>(
     mut search: impl FnMut() -> Result<Attempt, E>,
 ) -> Result<Attempt, E> {
-    let mut may_searches_fork = Forks::are_allowed();
-    let mut is_refuted = !may_searches_fork;
+    let mut reach = Reach::allowed();
     loop {
         // Each repetition begins anew, so that it gets the same steps for its budget.
-        let forks = Forks::default();
-        forks.in_searches().set(may_searches_fork);
-        if is_refuted {
-            forks.refute();
-        }
+        let forks = Forks::new(reach);
         let _entered = forks.enter(Purpose::Search);
         let attempt = search()?;
-        if forks.are_refuted() == is_refuted && !needs_real_starts(&attempt) {
+        refute_if_different(&attempt);
+        reach = if forks.are_refuted() {
+            Reach::Nowhere
+        } else if needs_real_starts(&attempt) {
+            Reach::Episodes
+        } else {
             return Ok(attempt);
-        }
-        may_searches_fork = false;
-        is_refuted = forks.are_refuted();
+        };
     }
 }
 
+/// Returns the forks of this check, if a search has made one.
+fn forks_of_search() -> Option<Forks> {
+    Forks::current().filter(|forks| forks.in_searches().has_forked())
+}
+
+/// Refutes the forks of a `search` in which two runs of a program have differed.
+fn refute_if_different(search: &Attempt) {
+    let mut leftovers = search.found().into_iter().flat_map(|it| &it.leftovers);
+    let has_differed = leftovers.any(|it| it.kind == LeftoverKind::Nondeterministic);
+    if let Some(forks) = forks_of_search().filter(|_| has_differed) {
+        forks.refute();
+    }
+}
+
+/// Returns whether the check is going to be repeated because of its latest `search`, so that no further stage should run.
+pub(crate) fn must_repeat(search: &Attempt) -> bool {
+    refute_if_different(search);
+    let has_violation = search
+        .found()
+        .is_some_and(|it| it.verdict.violation().is_some());
+    forks_of_search().is_some_and(|forks| has_violation || forks.are_refuted())
+}
+
 /// Returns whether `attempt` blames the programs for what a search has seen, although that search has forked them.
-pub(crate) fn needs_real_starts(attempt: &Attempt) -> bool {
-    Forks::current().is_some_and(|forks| forks.in_searches().has_forked())
+fn needs_real_starts(attempt: &Attempt) -> bool {
+    let finder = Finder::read(&attempt.conditions);
+    forks_of_search().is_some()
         && blames_programs(attempt)
-        && !matches!(
-            Finder::read(&attempt.conditions),
-            Ok(Finder::Episodes { .. })
-        )
+        && !matches!(finder, Ok(Finder::Episodes { .. }))
 }
 
 /// Returns whether a result is a failure, or is incomplete because of something that a program has done.
-pub(crate) fn blames_programs(attempt: &Attempt) -> bool {
+fn blames_programs(attempt: &Attempt) -> bool {
     let mut reason = match attempt.found().map(|found| &found.verdict) {
         Some(Verdict::Incomplete(reason)) => Some(reason),
         _ => None,

@@ -55,6 +55,7 @@ use super::programs::{self, Loaded};
 use super::{CaseOutcome, ExploreOptions, check_on};
 use crate::database::simulator;
 use crate::episodes::{self, Episodes, Runner};
+use crate::run::forks::must_repeat;
 use crate::{Bounds, PlanMode, Verdict};
 
 /// The number of steps that the search without a fault gets before the core points of a table.
@@ -227,7 +228,7 @@ impl<'a> Check<'a> {
     }
 
     fn next(&self, search: &Attempt) -> Option<Next> {
-        if self.episodes.as_ref().is_some_and(Episodes::have_violation) {
+        if self.episodes.as_ref().is_some_and(Episodes::have_violation) || must_repeat(search) {
             return None;
         }
         match search.found() {

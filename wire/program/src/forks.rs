@@ -62,10 +62,31 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub enum Purpose {
     /// A search, which starts each program with a few seeds again and again.
     Search,
-    /// The episodes of a check with this seed.
+    /// Episodes that may fork, in a check with this seed.
     Episodes(u64),
     /// Episodes that must have real starts.
     RealEpisodes,
+}
+
+/// The stages of a check that may fork.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// Every start is a real one.
+    Nowhere,
+    /// Only the episodes may fork.
+    Episodes,
+    /// The searches and the episodes may fork.
+    Everywhere,
+}
+
+impl Reach {
+    /// Returns the stages in which the user allows forks.
+    pub fn allowed() -> Reach {
+        match std::env::var_os(SWITCH_VARIABLE) {
+            Some(value) if value == "off" => Reach::Nowhere,
+            _ => Reach::Everywhere,
+        }
+    }
 }
 
 /// Whether the starts for one [`Purpose`] are forks.
@@ -89,11 +110,12 @@ impl Switch {
 }
 
 /// The frozen preludes of one check. Clones share them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Forks(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
+    is_allowed: bool,
     searches: Switch,
     episodes: Switch,
     is_refuted: AtomicBool,
@@ -139,9 +161,14 @@ impl Drop for Entered {
 }
 
 impl Forks {
-    /// Returns whether the user allows forks.
-    pub fn are_allowed() -> bool {
-        std::env::var_os(SWITCH_VARIABLE).is_none_or(|value| value != "off")
+    /// Creates the value for a check that has no prelude yet.
+    pub fn new(reach: Reach) -> Forks {
+        let shared = Shared {
+            is_allowed: reach != Reach::Nowhere,
+            ..Shared::default()
+        };
+        shared.searches.set(reach == Reach::Everywhere);
+        Forks(Arc::new(shared))
     }
 
     /// Returns the value that this thread has entered, if any.
@@ -154,7 +181,7 @@ impl Forks {
         Entered(CURRENT.replace(Some((self.clone(), purpose))))
     }
 
-    /// Returns the switch for searches, which is off at first.
+    /// Returns the switch for searches.
     pub fn in_searches(&self) -> &Switch {
         &self.0.searches
     }
@@ -164,9 +191,9 @@ impl Forks {
         &self.0.episodes
     }
 
-    /// Returns whether a program has been started that may have a prelude.
+    /// Returns whether a program has been started that may have a prelude, and forks are allowed.
     pub fn have_candidate(&self) -> bool {
-        !lock(&self.0.lengths).is_empty()
+        self.0.is_allowed && !lock(&self.0.lengths).is_empty()
     }
 
     /// Records that a fork has behaved differently from a real start.

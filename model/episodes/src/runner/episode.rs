@@ -12,7 +12,7 @@ use super::state::{Episode, Stop, Target};
 use crate::history::{Ending, Record};
 use crate::pace::{Next, Situation, StepKey, Turn};
 use crate::plan::{Order, PlaceKind, Trigger};
-use crate::testbed::StepKind;
+use crate::testbed::{Abort, Error, StepKind};
 
 /// The number of consecutive steps after which the clock advances although the workers have not
 /// slept. Some workers poll without ever sleeping, and time would otherwise never pass. The first
@@ -62,6 +62,8 @@ pub(super) struct Grace {
     pub(super) for_job: Range<u64>,
     /// The counts for the horizon that decides whether that job is lost.
     pub(super) for_horizon: Range<u64>,
+    /// Whether the whole series ends where that horizon would begin.
+    pub(super) stops_at_suspect: bool,
 }
 
 impl Episode<'_> {
@@ -91,6 +93,10 @@ impl Episode<'_> {
             self.testbed.check_programs()?;
             if let Some(worker) = self.summary().episode.first_handler {
                 self.fire_all(Trigger::JobHandled, Some(Target::waiting(worker)))?;
+            }
+            if grace.stops_at_suspect && self.run.pace.suspect().is_some() {
+                let reason = "a job may have been lost".to_owned();
+                return Err(Abort::Error(Error::Interrupted(reason)).into());
             }
             let awaits_job = self.awaits_job();
             if work::is_exhausted() {

@@ -56,12 +56,14 @@ pub(crate) struct Runner<'a> {
 
 impl<'a> Runner<'a> {
     /// The episodes may use the steps of the thread's current allowance, and [`grace_steps`](crate::Series::grace_steps)
-    /// or [`horizon_steps`](crate::Series::horizon_steps) more.
+    /// or [`horizon_steps`](crate::Series::horizon_steps) more. Those of a [tentative](crate::Series::is_tentative) series
+    /// do not wait for a job that may be lost.
     pub(crate) fn new(
         testbed: &'a mut dyn Testbed,
         steps_max: usize,
         grace_steps: u64,
         horizon_steps: u64,
+        is_tentative: bool,
     ) -> Runner<'a> {
         let end = work::spent().saturating_add(work::left());
         Runner {
@@ -72,6 +74,7 @@ impl<'a> Runner<'a> {
             grace: Grace {
                 for_job: end..end.saturating_add(grace_steps),
                 for_horizon: end..end.saturating_add(horizon_steps),
+                stops_at_suspect: is_tentative,
             },
             run: Run::default(),
         }

@@ -119,6 +119,7 @@ impl SavedEpisodes {
             grace_steps: 0,
             horizon_steps: 0,
             names_faults: false,
+            is_tentative: false,
         }
     }
 }

@@ -28,6 +28,7 @@ use super::{Server, interruption};
 use crate::backend::server_claim::{inapplicability, note_inapplicable, uninjectable_faults};
 use crate::backend::{Backend, SearchContext, with_injectable_faults};
 use crate::episodes::{self, Episodes, RealDatabase, Runner};
+use crate::run::forks::must_repeat;
 use crate::run::{Attempt, Case, CaseOutcome, ExploreOptions, Failure, real, suite};
 use crate::saved_order::SavedOrder;
 use crate::simulation::by_fault::ByFault;
@@ -208,7 +209,7 @@ impl Server<'_> {
             budget: meter.budget,
             interruption: stop().break_value(),
         };
-        if is_decided || stages.interruption.is_some() {
+        if must_repeat(&stages.search) || is_decided || stages.interruption.is_some() {
             return Ok(stages);
         }
         let start = Instant::now();
