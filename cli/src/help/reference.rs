@@ -22,7 +22,7 @@ The variables that Rowlock sets for a program that it checks are in [the referen
 
 /// The variables that clap does not know, because the libraries, the packages or the installer read them.
 /// Each entry has names that are separated by spaces, and their meaning in Markdown.
-const VARIABLES: [(&str, &str); 17] = [
+const VARIABLES: [(&str, &str); 18] = [
     (
         "ROWLOCK_PLANS",
         "The default of `--plans`. The key `plans` of a scenario file overrides it.",
