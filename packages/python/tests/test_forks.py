@@ -38,6 +38,7 @@ server = socket.create_connection(("127.0.0.1", int(os.environ["PGPORT"])))
 request(b"", b"\0\3\0\0user\0postgres\0\0")
 is_fork = real_id != os.readlink("/proc/self")
 query(f"SELECT 'identity {{identity}} {{os.urandom(2).hex()}} {{{extra}}}'")
+{rest}
 while True:
     query("BEGIN")
     jobs = query("SELECT '<' || id || '>' FROM job ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED")
@@ -51,6 +52,8 @@ while True:
         time.sleep(20)
 """
 
+QUEUE = ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled", "--faults=crash"]
+
 # The comparison at the beginning of the episodes forks each of the two workers once.
 FORKS_OF_COMPARISON = 2
 
@@ -60,13 +63,13 @@ class Check:
     report: str
     histories: str
     copies: int
+    timers: int
 
 
-def check(directory, forks, options=(), before_start=None):
+def check(directory, forks, options=QUEUE, budget=4000, before_start=None):
     histories = directory / "histories"
-    histories.unlink(missing_ok=True)
-    arguments = ["--setup=schema.sql", "--enqueue=INSERT INTO job VALUES ({n})", "--faults=crash"]
-    arguments += ["--handled=job {n} handled", "--budget=4000", "--timings", *options]
+    histories.write_text("")
+    arguments = ["--setup=schema.sql", f"--budget={budget}", "--timings", *options]
     result = subprocess.run(
         [find_binary(), "run", *arguments, f"--write-histories={histories}"]
         + ["--", sys.executable, "worker.py"],
@@ -77,15 +80,15 @@ def check(directory, forks, options=(), before_start=None):
         text=True,
         check=False,
     )
-    copies = re.search(r"copies (\d+)", result.stderr)
-    assert copies and histories.exists(), result.stdout + result.stderr
+    cost = re.search(r"copies (\d+).*expired timers (\d+)", result.stderr)
+    assert cost, result.stdout + result.stderr
     report = re.sub(r"[\d.]+ m?s\b", "", result.stdout)
-    return Check(report, histories.read_text(), int(copies[1]))
+    return Check(report, histories.read_text(), int(cost[1]), int(cost[2]))
 
 
-def compare(directory, start, library="", repetitions="1", extra="0", **settings):
+def compare(directory, start, library="", repetitions="1", extra="0", rest="", **settings):
     """Requires the same report with and without forks. Returns both checks."""
-    worker = WORKER.format(start=start, repetitions=repetitions, extra=extra)
+    worker = WORKER.format(start=start, repetitions=repetitions, extra=extra, rest=rest)
     (directory / "worker.py").write_text(worker)
     (directory / "library.py").write_text(library)
     (directory / "late.py").write_text("")
@@ -156,7 +159,7 @@ real_id = os.readlink("/proc/self")
 
 @pytest.mark.long
 def test_episodes_on_a_real_server_fork(tmp_path, real_server):
-    assert_same_runs(tmp_path, SOURCES["uuid"], options=["--real-server=always"])
+    assert_same_runs(tmp_path, SOURCES["uuid"], options=[*QUEUE, "--real-server=always"])
 
 
 def test_a_start_that_may_be_a_fork_costs_fewer_steps(tmp_path):
@@ -179,8 +182,37 @@ def test_a_violation_that_only_forks_have_is_not_reported(tmp_path):
     assert forked.copies > real.copies + FORKS_OF_COMPARISON
 
 
+@pytest.mark.long
+def test_a_lost_job_is_waited_for_only_with_real_starts(tmp_path):
+    rest = "send = query; query = lambda sql: send(sql.replace('ORDER', 'WHERE id <> 7 ORDER'))"
+    # With frequent polls, most timers belong to the wait that decides whether the job is lost.
+    rest += "; sleep = time.sleep; time.sleep = lambda _: sleep(2)"
+    forked, real = compare(tmp_path, "identity = 1", rest=rest, budget=8000)
+    assert "FAIL" in forked.report
+    assert forked.histories == real.histories
+    assert real.timers < forked.timers < 1.5 * real.timers
+
+
 def test_a_violation_that_real_starts_have_too_needs_no_second_check(tmp_path):
     forked, real = compare(tmp_path, "identity = 1", repetitions="1 + (job > 6)")
     assert "FAIL" in forked.report
     assert forked.histories == real.histories
     assert forked.copies > real.copies + FORKS_OF_COMPARISON
+
+
+# The second thread rules out copies, so the search has to start the program for each new reply.
+THREAD = "import late, threading; identity = 1\n"
+THREAD += "threading.Thread(target=threading.Event().wait, daemon=True).start()"
+SEARCH = ["--faults=none", "--never=SELECT id FROM job WHERE id < 0", "--count=2"]
+COUNTER = """
+for _ in range(3):
+    query("INSERT INTO job SELECT count(*) FROM job ON CONFLICT DO NOTHING RETURNING id")
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("extra", [pytest.param("0", marks=pytest.mark.long), "is_fork"])
+def test_a_search_has_the_result_of_real_starts(tmp_path, extra):
+    forked, real = compare(tmp_path, THREAD, extra=extra, rest=COUNTER, options=SEARCH)
+    assert "PASS" in forked.report and "nondeterministic" not in forked.report
+    assert forked.copies > real.copies
