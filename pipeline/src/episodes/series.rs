@@ -643,6 +643,7 @@ pub(crate) mod tests {
                 series: crashes(Extent::Random),
                 profile: WorkerProfile::default(),
                 used: 0,
+                refutes_forks: false,
             };
             latest.merge_details_into(&mut finished);
             finished.push(latest);
