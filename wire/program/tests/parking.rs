@@ -202,6 +202,27 @@ time.sleep(60)";
 }
 
 #[test]
+fn a_signal_from_a_child_or_for_a_group_interrupts_the_main_thread() {
+    let script = "
+import subprocess
+for kind in signal.SIGCHLD, signal.SIGWINCH:
+    signal.signal(kind, lambda number, _: say(signal.Signals(number).name))
+def send():
+    stream.recv(1)
+    child = subprocess.Popen('cat', stdin=subprocess.PIPE)
+    os.kill(0, signal.SIGWINCH)
+    stream.recv(1)
+    child.communicate()
+    stream.recv(1)
+threading.Thread(target=send).start()
+time.sleep(60)";
+    if let Some(mut instance) = python(script) {
+        assert_eq!(answer(&mut instance, BYTE), "SIGWINCH");
+        assert_eq!(answer(&mut instance, BYTE), "SIGCHLD");
+    }
+}
+
+#[test]
 fn a_signal_that_a_program_sends_to_itself_interrupts_the_main_thread() {
     let script = "
 signal.signal(signal.SIGTERM, lambda *_: say('handled'))

@@ -361,6 +361,13 @@ mod linux {
         signal_thread(Pid::this(), tid, WAKEUP as libc::c_int);
     }
 
+    /// The details of a signal for a tracee.
+    #[derive(Debug)]
+    pub(crate) struct SignalInfo(pub(crate) libc::siginfo_t);
+
+    // SAFETY: Its pointers are addresses in the tracee, which this process never dereferences.
+    unsafe impl Send for SignalInfo {}
+
     /// Sends a signal, which may be a real-time signal, to one thread.
     pub(crate) fn signal_thread(process: Pid, tid: Pid, signal: i32) {
         // SAFETY: The call takes integers.

@@ -75,7 +75,7 @@ impl State {
         })
     }
 
-    /// Makes a call with real process IDs in place of virtual ones, and [directs](super::signals) its signal.
+    /// Makes a call with real process IDs in place of virtual ones.
     pub(super) fn translate_pids(&self, call: &Call) -> Answer {
         let mut changed = *call;
         let positions = match call.number {
@@ -86,7 +86,6 @@ impl State {
         for at in positions {
             changed.args[at] = self.real_pid(call.args[at]);
         }
-        let changed = self.direct_kill(&changed).unwrap_or(changed);
         Answer::Change(changed, OnExit::TranslatePid)
     }
 

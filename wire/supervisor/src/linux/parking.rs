@@ -267,7 +267,7 @@ impl State {
         }
         for (process, signal) in std::mem::take(&mut self.parking.signals) {
             self.turn.sleepers.note_disturbance(process);
-            self.send_directed(process, signal);
+            let _ = kill(process, signal);
         }
         if self.parking.threads.is_empty() {
             return;

@@ -2,14 +2,16 @@
 //!
 //! Linux prefers the main thread, and Python relies on that, because only that thread runs handlers. But
 //! every thread that leaves a ptrace stop also looks for the signals of its process. It takes them if the
-//! main thread is [held](super::turns), or is merely slower. A signal for one thread cannot be taken like that.
+//! main thread is [held](super::turns), or is merely slower. The supervisor therefore passes such a signal on,
+//! with its original `siginfo_t`.
 
 use nix::libc;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::ptrace;
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use super::listeners::{field, read};
-use super::tracer::{Call, State};
+use super::tracer::State;
 use crate::sys;
 
 /// Returns whether a thread is alive, and would run a handler for `signal`. `status` is the text of its
@@ -24,6 +26,17 @@ fn handles(status: &str, signal: i32) -> bool {
         && is_in("SigBlk") == Some(false)
 }
 
+/// Returns whether a signal with this `si_code` is for any thread of a process. Real-time signals do not count,
+/// because passing them on could change their order.
+fn is_for_process(signal: i32, code: i32) -> bool {
+    match Signal::try_from(signal) {
+        // The kernel sends these to the thread whose write has failed, with the code of `kill`.
+        Ok(Signal::SIGPIPE | Signal::SIGXFSZ) | Err(_) => false,
+        Ok(Signal::SIGCHLD) => code != libc::SI_TKILL,
+        Ok(_) => matches!(code, libc::SI_USER | libc::SI_QUEUE),
+    }
+}
+
 impl State {
     /// Returns the oldest thread of a process that would run a handler for `signal`.
     fn handling_thread(&self, process: Pid, signal: i32) -> Option<Pid> {
@@ -35,36 +48,30 @@ impl State {
         tids.find(|tid| handles(&status(tid), signal))
     }
 
-    /// Sends a signal to a process whose threads may be leaving their ptrace stops.
-    pub(super) fn send_directed(&self, process: Pid, signal: Signal) {
-        match self.handling_thread(process, signal as i32) {
-            Some(tid) => sys::signal_thread(process, tid, signal as i32),
-            None => drop(kill(process, signal)),
+    /// Returns the signal to deliver to a thread that has stopped with `signal`. That is 0 if the signal has been
+    /// passed on to another thread.
+    pub(super) fn direct_signal(&mut self, tid: Pid, signal: i32) -> i32 {
+        if let Some(original) = self.passed_signals.remove(&(tid, signal)) {
+            let _ = ptrace::setsiginfo(tid, &original.0);
+            return signal;
         }
-    }
-
-    /// Returns the `tgkill` to make instead of `call`, if that is a `kill` for a single process whose threads
-    /// take turns. `call` must have real process IDs.
-    pub(super) fn direct_kill(&self, call: &Call) -> Option<Call> {
-        if call.number != libc::SYS_kill {
-            return None;
+        let thread = &self.threads[&tid];
+        let process = thread.process;
+        if tid != process
+            && thread.takes_turns()
+            && let Ok(info) = ptrace::getsiginfo(tid)
+            && is_for_process(signal, info.si_code)
+            && let Some(receiver) = self.handling_thread(process, signal)
+            && receiver != tid
+        {
+            self.passed_signals
+                .insert((receiver, signal), sys::SignalInfo(info));
+            self.turn.sleepers.note_disturbance(receiver);
+            self.turn.sleepers.note_signal();
+            sys::signal_thread(process, receiver, signal);
+            return 0;
         }
-        let [receiver, signal, ..] = call.args;
-        let own = self.threads[&call.tid].process;
-        let is_own_group = [0, -own.as_raw()].contains(&(receiver as i32));
-        let process = if is_own_group && self.threads.values().all(|it| it.process == own) {
-            own
-        } else {
-            Pid::from_raw(receiver as i32)
-        };
-        self.threads.get(&process).filter(|it| it.takes_turns())?;
-        let tid = self.handling_thread(process, signal as i32)?;
-        let [process, tid] = [process, tid].map(|id| id.as_raw() as u64);
-        Some(Call {
-            number: libc::SYS_tgkill,
-            args: [process, tid, signal, 0, 0, 0],
-            ..*call
-        })
+        signal
     }
 }
 
@@ -81,5 +88,14 @@ mod tests {
         assert_eq!(handled("t (tracing stop)"), [libc::SIGTERM, 64]);
         assert!(handled("Z (zombie)").is_empty());
         assert!(!handles("", libc::SIGTERM));
+    }
+
+    #[test]
+    fn a_signal_for_one_thread_is_not_passed_on() {
+        assert!(is_for_process(libc::SIGTERM, libc::SI_USER));
+        assert!(is_for_process(libc::SIGCHLD, libc::CLD_EXITED));
+        assert!(!is_for_process(libc::SIGTERM, libc::SI_TKILL));
+        assert!(!is_for_process(libc::SIGPIPE, libc::SI_USER));
+        assert!(!is_for_process(libc::SIGSEGV, libc::SI_KERNEL));
     }
 }

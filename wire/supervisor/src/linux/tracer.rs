@@ -222,6 +222,8 @@ pub(super) struct State {
     pub(super) turn: Turn,
     pub(super) parking: Parking,
     pub(super) futexes: Futexes,
+    /// The original details of each signal that has been [passed on](super::signals) to a thread.
+    pub(super) passed_signals: BTreeMap<(Pid, i32), sys::SignalInfo>,
     pub(super) role: Role,
     pub(super) sequel: Sequel,
     /// The process that has loaded the program, if the program is a fork of that process.
@@ -322,6 +324,7 @@ impl State {
             turn: Turn::default(),
             parking: Parking::default(),
             futexes: Futexes::default(),
+            passed_signals: BTreeMap::new(),
             role,
             sequel: Sequel::None,
             original: None,
@@ -503,7 +506,7 @@ impl State {
             // wait. The program must not receive it.
             (_, libc::SIGSTOP) => Ok(()),
             (_, other) => {
-                signal = other;
+                signal = self.direct_signal(tid, other);
                 Ok(())
             }
         };
