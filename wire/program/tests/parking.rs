@@ -1,6 +1,7 @@
 //! Checks that a thread which the supervisor keeps stopped at a wait behaves as if it slept in the kernel.
 
 use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use rowlock_model::client_action::Disruption;
@@ -348,6 +349,10 @@ time.sleep(60)"
 
 #[test]
 fn no_thread_of_node_has_to_be_read_unless_it_has_been_woken() {
+    let is_required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0");
+    if !is_required && Command::new("node").arg("--version").output().is_err() {
+        return eprintln!("skipped, because Node.js is not installed");
+    }
     let script = "
 const stream = require('net').connect(process.env.PGPORT, '127.0.0.1');
 stream.on('data', () => require('crypto').pbkdf2('a', 'b', 2000, 8, 'sha1', () => stream.write('hashed')));
