@@ -6,11 +6,11 @@
 //! the seed and time of its own start. `python/prelude.py` is the part that runs inside the program.
 //!
 //! A frozen prelude belongs to one [process name](Program::for_process). Its forks keep its database URL, whose port
-//! the supervisor redirects. They get the [other variables](own_variables) that differ between starts anew.
+//! the supervisor redirects. They get the other variables that differ between starts anew.
 //!
 //! A fork differs from a real start in its memory addresses, and in the secret for Python's hashes, which determines
 //! the order of a set of strings. A search repeats a few seeds, so each gets a prelude with its own secret. In episodes,
-//! every start has a new seed, which selects one of [`SECRETS_PER_PROCESS`] preludes. The caller must therefore compare
+//! every start has a new seed, which selects one of `SECRETS_PER_PROCESS` preludes. The caller must therefore compare
 //! forks with real starts, and repeat a failure with real starts. Nothing is forked unless it has [entered](Forks::enter)
 //! a value of [`Forks`].
 
