@@ -18,7 +18,7 @@ pub(super) fn search_with_forks<E>(
 ) -> Result<Attempt, E> {
     let mut reach = Reach::allowed();
     loop {
-        // Each repetition begins anew, so that it gets the same steps for its budget.
+        // Each repetition discards the earlier preludes and counts, so that it is charged the same steps.
         let forks = Forks::new(reach);
         let _entered = forks.enter(Purpose::Search);
         let attempt = search()?;
@@ -56,7 +56,7 @@ pub(crate) fn must_repeat(search: &Attempt) -> bool {
     forks_of_search().is_some_and(|forks| has_violation || forks.are_refuted())
 }
 
-/// Returns whether `attempt` blames the programs for what a search has seen, although that search has forked them.
+/// Returns whether `attempt` is a failure of the programs that comes from a search with forks.
 fn needs_real_starts(attempt: &Attempt) -> bool {
     let finder = Finder::read(&attempt.conditions);
     forks_of_search().is_some()

@@ -1,6 +1,6 @@
 //! Says how many [steps](rowlock_model::work) the start of a program costs.
 //!
-//! A price depends only on the program and on what it is started for, and never on the machine.
+//! A price depends only on the program and on the purpose of the start, and never on the machine.
 
 use std::fs::File;
 use std::path::Path;

@@ -111,7 +111,7 @@ impl Poll {
     }
 }
 
-/// What the tracer has just learned.
+/// The event that has woken the tracer.
 #[derive(Debug)]
 pub(super) enum Occasion {
     /// A thread has stopped, or the caller has woken the tracer.

@@ -43,7 +43,7 @@ pub(super) fn begin_spawning() -> RwLockReadGuard<'static, ()> {
     SPAWNING.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a thread waits for, apart from signals and its timeout.
+/// The condition that ends a thread's wait, apart from signals and its timeout.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// An `epoll` instance that is readable whenever the wait would end.
