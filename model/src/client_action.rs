@@ -34,25 +34,25 @@ pub enum ClientAction {
     /// An external program sends the HTTP request with this description to another service.
     Call(Arc<str>),
     /// Rowlock begins to enqueue the job with this number. This occurs only in
-    /// [episodes](crate::live), which check workers that never exit.
+    /// [episodes](crate::episodes), which check workers that never exit.
     Enqueue(u32),
     /// Rowlock decides to add the job with this number in a transaction that stays open while the next
-    /// job is added. This occurs only in [episodes](crate::live).
+    /// job is added. This occurs only in [episodes](crate::episodes).
     HoldCommit(u32),
     /// Rowlock lets the transaction commit that [`HoldCommit`](Self::HoldCommit) has kept open.
     ReleaseCommit(u32),
     /// Rowlock delays the database's next reply to an external program, to simulate a slow network.
-    /// This occurs only in [episodes](crate::live).
+    /// This occurs only in [episodes](crate::episodes).
     HoldReply,
     /// Rowlock delivers the reply that [`HoldReply`](Self::HoldReply) has delayed.
     DeliverReply,
     /// An external program accesses its SQLite file. The text describes how, such as
     /// `read the database`.
     UseFile(Arc<str>),
-    /// An outage or a shutdown reaches a worker. This occurs only in [episodes](crate::live).
+    /// An outage or a shutdown reaches a worker. This occurs only in [episodes](crate::episodes).
     Disrupt(Disruption),
     /// Rowlock releases a worker that it has stopped before the event with this text. This occurs only in
-    /// [episodes](crate::live).
+    /// [episodes](crate::episodes).
     Release(Release, Arc<str>),
 }
 

@@ -13,10 +13,10 @@
 //!    job. Map the choice to its row in `fault_of_violation`, in
 //!    `pipeline/src/simulation/by_fault.rs`.
 //! 4. In `model/episodes/src`, add an `Injection` in `plan.rs`, say in `Sweep::new` how it strikes
-//!    at a write or an event, and inject it in `runner/faults.rs`. Count it in `model/src/live.rs`.
+//!    at a write or an event, and inject it in `runner/faults.rs`. Count it in `model/src/episodes.rs`.
 //!    For a fault with several stages, follow `runner/disruption.rs`.
 //! 5. Carry out the fault on both backends of the episodes, which are in
-//!    `sim/explorer/src/search/live.rs` and `real/src/episodes`. In
+//!    `sim/explorer/src/search/episodes.rs` and `real/src/episodes`. In
 //!    `pipeline/src/backend/server_claim.rs`, say in `obstacle` whether a search on a real server
 //!    can inject it too, and in `inapplicability` whether it can strike SQLite.
 //! 6. In `pipeline/tests/workers`, test a worker that loses a job only under that fault, and its
@@ -99,7 +99,7 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether only [episodes](crate::live) inject this kind of fault. The search of all
+    /// Returns whether only [episodes](crate::episodes) inject this kind of fault. The search of all
     /// orders leaves it out.
     pub fn needs_episodes(self) -> bool {
         matches!(
@@ -364,7 +364,7 @@ pub struct FaultRow {
     pub fault: Option<FaultKind>,
     /// How much the exhaustive search has covered.
     pub orders: Orders,
-    /// The number of [episodes](crate::live) in which such a fault has struck.
+    /// The number of [episodes](crate::episodes) in which such a fault has struck.
     pub episodes: u64,
     /// The number of *points* at which episodes can inject the fault. A point is a distinct write or
     /// event of a worker, or for some faults a query before its handler.

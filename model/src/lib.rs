@@ -19,7 +19,7 @@
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`fault`] lists the kinds of faults, and the result of a check under each.
 //! * [`work`] counts the steps of a check of programs against its budget.
-//! * [`live`] has the terms and the counts of the random runs of programs.
+//! * [`episodes`] has the terms and the counts of the random runs of programs.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
@@ -50,6 +50,7 @@ pub mod client_action;
 pub mod comparisons;
 pub mod definition;
 pub mod dialect;
+pub mod episodes;
 pub mod error;
 pub mod extended;
 pub mod fault;
@@ -60,7 +61,6 @@ pub mod inconclusive;
 pub mod inspection;
 pub mod invariants;
 pub mod leftover;
-pub mod live;
 pub mod mysql_script;
 pub mod note;
 pub mod number;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::live::LiveScope;
+use crate::episodes::LiveScope;
 use crate::verdict::Bounds;
 
 /// The [clause](Scope::omissions) for programs whose results may depend on a difference between their
@@ -285,7 +285,7 @@ impl Scope {
     }
 
     /// Returns the phrases, such as `no faults`, that describe the scope of a check of workers that
-    /// never exit. Such a check consists of [*episodes*](crate::live), each of
+    /// never exit. Such a check consists of [*episodes*](crate::episodes), each of
     /// which adds a few jobs and usually injects at most one fault. A bound on faults therefore only
     /// says whether that kind of fault may occur.
     fn live_clauses(&self) -> Vec<String> {

@@ -187,7 +187,7 @@ pub struct Entry {
     /// When a fault or a wait ended. It equals `at` for something that takes no time, and is `None` for
     /// something that lasts beyond the end of the run.
     pub until: Option<Moment>,
-    /// The name of the process, such as `worker-1`, or [`ENQUEUE`](crate::live::ENQUEUE).
+    /// The name of the process, such as `worker-1`, or [`ENQUEUE`](crate::episodes::ENQUEUE).
     pub worker: String,
     /// The number of the connection within that process, counted from 1.
     pub connection: Option<u32>,

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::episodes::LiveCounts;
 use crate::fault::FaultTable;
 use crate::finding::Finding;
 use crate::inconclusive::{IncompleteReason, VacuousReason};
 use crate::leftover::Leftover;
-use crate::live::LiveCounts;
 use crate::note::Note;
 use crate::number::with_separators;
 use crate::plan::PlanCoverage;
@@ -249,7 +249,7 @@ pub struct Counts {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<u64>,
     /// The numbers of jobs, events and faults, if workers that never exit were checked in
-    /// [episodes](crate::live).
+    /// [episodes](crate::episodes).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<Box<LiveCounts>>,
     /// The distinct events of the programs. The pipeline compares them with the patterns of the properties at

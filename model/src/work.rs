@@ -86,7 +86,7 @@ pub struct StageCost {
     pub activity: String,
     /// The number of [steps](self) that it has used.
     pub steps: u64,
-    /// The number of [rounds](crate::live::LiveCounts::rounds) in its episodes, which is 0 for a search.
+    /// The number of [rounds](crate::episodes::LiveCounts::rounds) in its episodes, which is 0 for a search.
     pub rounds: u64,
     /// The number of times that its episodes have started a program, which is 0 for a search.
     pub starts: u64,

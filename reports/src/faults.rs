@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::fault::{
     FailureOutcome, FaultKind, FaultRow, FaultTable, NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS, Orders,
     RowNote,
 };
-use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::Placement;
 use rowlock_model::scope::first_polls;
 use serde::Serialize;

@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use rowlock_model::live::JOB_PLACEHOLDER;
+use rowlock_model::episodes::JOB_PLACEHOLDER;
 use rowlock_model::{Row, Value};
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 

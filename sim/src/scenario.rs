@@ -8,7 +8,7 @@ use rowlock_explorer::{
     CommittedState, Control, DeclaredStep, Explorer, Failure, Monitor, MonitorResult, Observation,
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Dialect, ErrorClass, Host as _, Row, Value, http};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};

@@ -1,9 +1,9 @@
 //! Turns the end of a series into the result of an exploration: its verdict, its notes and its counts.
 
 use rowlock_model::Dialect;
+use rowlock_model::episodes::LiveScope;
 use rowlock_model::fault::{FaultKind, RowNote, RowRun};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::live::LiveScope;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_model::work::Allowance;
@@ -12,8 +12,8 @@ use super::history::{Ending, Record};
 use super::judge::{Control, Tally, Unknown};
 use super::series::{Failure, Gaps, Halt, SavedEpisodes, Series, SeriesRun, WorkerProfile};
 use super::story::{self, StalledWorker};
-use super::testbed::{Error, FailedRun};
 use super::time::{HORIZON, duration};
+use rowlock_testbed::{Error, FailedRun};
 
 /// The last changes to the result of a series, which must wait until the owner of the testbed has explained a violation.
 #[derive(Debug)]

@@ -12,9 +12,7 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `time`, `sampler` | Lengths of time, and random numbers |
-//! | [`testbed`] | The interface to the processes and their database, which is simulated or real |
-//! | [`programs`] | The decisions about running programs that every testbed must make in the same way |
+//! | `time` | Lengths of time |
 //! | `roster` | The processes of a check |
 //! | `plan` | Says as data what an episode does: rules, each with a trigger and an action |
 //! | `history` | Lists what has happened in a run |
@@ -26,7 +24,7 @@
 //! | `series` | Decides which plan runs next, makes the control runs, and shrinks a counterexample |
 //! | `conclusion` | Turns the end of a series into a verdict with notes |
 //!
-//! This crate knows no database. Its tests with workers are in `pipeline/tests/workers`, and
+//! This crate knows no database, only a [`Testbed`]. Its tests with workers are in `pipeline/tests/workers`, and
 //! `CONTRIBUTING.md` explains how to write one.
 //!
 //! # Finding a new kind of bug
@@ -45,13 +43,10 @@ mod history;
 mod judge;
 mod pace;
 mod plan;
-pub mod programs;
 mod roster;
 mod runner;
-mod sampler;
 mod series;
 mod story;
-pub mod testbed;
 mod time;
 
 use std::ops::ControlFlow;
@@ -63,12 +58,11 @@ pub use self::conclusion::Epilogue;
 use self::judge::Judge;
 use self::roster::Roster;
 use self::runner::Runner;
-pub use self::sampler::random_below;
 pub use self::series::{
     Example, Extent, OnProgress, Remainder, Replayed, SavedEpisodes, Series, WorkerProfile,
 };
 use self::series::{Halt, SeriesRun};
-use self::testbed::{Error, ShownJob, Testbed};
+use rowlock_testbed::{Error, ShownJob, Testbed};
 
 /// The episodes that one series runs.
 pub enum Episodes<'a> {

@@ -17,8 +17,8 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use super::testbed::PlaceKind;
 use super::time::{FINAL_SETTLING, YEAR};
+pub(crate) use rowlock_testbed::PlaceKind;
 
 /// Everything that is decided in advance about one test of the workers (an episode).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

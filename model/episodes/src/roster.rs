@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 
-use super::testbed::{Command, Role, Testbed};
+use rowlock_testbed::{Command, Role, Testbed};
 
 /// One running instance of a program under test.
 #[derive(Clone, Debug)]

@@ -1,7 +1,7 @@
 //! Lengths of simulated time. The episodes measure all times in microseconds.
 
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::fault::FaultKind;
-use rowlock_model::live::rough_duration_text;
 use rowlock_model::verdict::Bounds;
 
 pub(crate) const MILLISECOND: i64 = 1_000;

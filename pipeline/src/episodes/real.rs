@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use rowlock_episodes::Series;
 use rowlock_model::scope::BackendKind;
 use rowlock_real::episodes::{Claims, EpisodeOptions};
 use rowlock_real::proxy::{Interrupt, Proxy, ProxyError};
@@ -12,7 +13,8 @@ use rowlock_real::{Sandbox, Target};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::live::{can_add_job, start_micros};
+use rowlock_testbed::SeriesId;
+use rowlock_wire::explore::episodes::{can_add_job, start_micros};
 
 use super::source::Source;
 use crate::run::Failure;
@@ -114,8 +116,10 @@ impl<'a> RealDatabase<'a> {
         source: &mut Source<'_, '_>,
     ) -> Result<(Exploration, Option<Finder>), Box<Attempt>> {
         let options = self.options(case, options);
+        let Series { seed, number, .. } = source.series();
+        let series = SeriesId { seed, number };
         let result =
-            source.run_with(|episodes| self.proxy.borrow_mut().run_episodes(&options, episodes));
+            source.run_with(|run| self.proxy.borrow_mut().run_episodes(&options, series, run));
         let (mut found, episodes) = result.map_err(|error| self.result_of(scenario, error))?;
         found.scope.backend = BackendKind::Server;
         let finder = episodes.map(|episodes| Finder::Episodes {

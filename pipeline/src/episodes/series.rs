@@ -9,9 +9,9 @@ use rowlock_engine::interrupt;
 use rowlock_episodes::{SavedEpisodes, Series, WorkerProfile};
 use rowlock_explorer::OnProgress;
 use rowlock_model::Guarantee;
+use rowlock_model::episodes::{JOB_PLACEHOLDER, LiveCounts};
 use rowlock_model::fault::{FaultRow, FaultTable, RowRun};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::live::{JOB_PLACEHOLDER, LiveCounts};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Counts, Exploration, Verdict};
@@ -568,8 +568,8 @@ fn vacuity(
 #[cfg(test)]
 pub(crate) mod tests {
     use rowlock_episodes::Extent;
+    use rowlock_model::episodes::LiveScope;
     use rowlock_model::fault::{FaultKind, Repetition};
-    use rowlock_model::live::LiveScope;
     use rowlock_model::schedule::Schedule;
 
     use super::*;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::setup;
 use rowlock_explorer::Reductions;
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::program::Supervision;
 use rowlock_model::scope::BackendKind;
@@ -13,7 +13,7 @@ use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{CommandLine, Enqueue, Process, SetupStep};
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::live::{SeriesSeed, run_setup, script_producer, start_micros};
+use rowlock_wire::explore::episodes::{SeriesSeed, run_setup, script_producer, start_micros};
 use rowlock_wire::explore::{Client, Seeds};
 
 use super::source::Source;
@@ -128,7 +128,7 @@ impl SimulatedDatabase {
             .limits(options.limits.clone())
             .reductions(Reductions::NONE)
             .plans(PlanMode::Default);
-        let result = source.run_with(|episodes| explorer.live(episodes));
+        let result = source.run_with(|run| explorer.episodes(run));
         let has_wrong_ping = producer_runs
             .flatten()
             .is_some_and(|runs| runs.may_have_wrong_ping())

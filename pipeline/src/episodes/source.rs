@@ -3,6 +3,7 @@
 use rowlock_episodes::{Episodes, Example, Replayed, SavedEpisodes, Series, WorkerProfile};
 use rowlock_explorer::{OnProgress, Progress};
 use rowlock_program::forks::Purpose;
+use rowlock_testbed::RunEpisodes;
 
 use crate::Exploration;
 use crate::saved_order::SavedOrder;
@@ -53,14 +54,24 @@ impl Source<'_, '_> {
         }
     }
 
-    /// Passes the episodes to `run`, which performs them on a testbed.
+    /// Passes the episodes to `backend`, which calls them with its testbed.
     ///
     /// # Errors
-    /// Returns the error of `run`.
+    /// Returns the error of `backend`.
     pub(super) fn run_with<E>(
         &mut self,
-        run: impl FnOnce(Episodes<'_>) -> Result<Outcome, E>,
+        backend: impl FnOnce(&mut RunEpisodes<'_>) -> Result<Exploration, E>,
     ) -> Result<Outcome, E> {
+        let run = |mut episodes: Episodes<'_>| {
+            let mut epilogue = None;
+            let mut found = backend(&mut |testbed, steps_max| {
+                let (found, last) = episodes.run(testbed, steps_max)?;
+                epilogue = Some(last);
+                Ok(found)
+            })?;
+            let saved = epilogue.and_then(|epilogue| epilogue.apply(&mut found));
+            Ok((found, saved))
+        };
         match self {
             Source::Search {
                 series,

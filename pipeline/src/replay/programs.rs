@@ -2,7 +2,7 @@
 
 use rowlock_embedded::internals::confirm::real_wait;
 use rowlock_model::Outcome;
-use rowlock_model::live::rough_duration_text;
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::schedule::StatementKind;
 use rowlock_model::verdict::Violation;
 use rowlock_reports::replay::first_difference;

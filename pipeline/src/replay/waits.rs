@@ -1,7 +1,7 @@
 //! Limits the waits of a replay on a server that has turned out to ignore the clock that Rowlock sets.
 
 use rowlock_embedded::internals::confirm::real_wait;
-use rowlock_model::live::rough_duration_text;
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_scenarios::harness::Harness;
 use rowlock_scenarios::replay::ReplaySource;
 

@@ -4,7 +4,7 @@
 //! A confirmation replays the simulator's schedule on a real server, and compares each result. To
 //! pause a statement, the replay makes it wait for a lock, or suspends the process of a temporary
 //! server. If the order cannot be forced, the processes run freely until the violation occurs. A
-//! finding of the episodes is first repeated as episodes; see `live`.
+//! finding of the episodes is first repeated as episodes; see `confirm_episode`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

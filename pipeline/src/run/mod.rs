@@ -6,10 +6,10 @@
 
 pub(crate) mod check;
 mod clock_use;
+mod confirm_episode;
 mod cross_check;
 mod fallback;
 pub(crate) mod forks;
-mod live;
 mod locations;
 mod older_version;
 mod options;

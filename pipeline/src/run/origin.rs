@@ -229,7 +229,7 @@ pub(crate) fn no_case(origin: Origin, filter: &CaseFilter) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::live::LiveScope;
+    use rowlock_model::episodes::LiveScope;
     use rowlock_scenarios::{Scenario, Source};
 
     use super::*;

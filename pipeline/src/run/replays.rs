@@ -20,8 +20,8 @@ use super::check::{Checker, add_failure};
 use super::suite::{self, Search, SelectedCase};
 use super::test_place::OrphanedOrder;
 use super::{
-    Case, CheckOptions, Failure, Origin, Scenario, ScheduleFile, TryFixes, live, schedule_file,
-    schedule_file_name,
+    Case, CheckOptions, Failure, Origin, Scenario, ScheduleFile, TryFixes, confirm_episode,
+    schedule_file, schedule_file_name,
 };
 use crate::output::file::{self, Access};
 use crate::replay::local_queries;
@@ -469,7 +469,7 @@ impl Checker<'_> {
             found
                 .scope
                 .live
-                .and_then(|_| live::obstacle(case, violation))
+                .and_then(|_| confirm_episode::obstacle(case, violation))
         };
         let all = &mut file.conditions;
         all.push(condition("version", saved_order::VERSION));

@@ -33,7 +33,6 @@ use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
 
 use rowlock_episodes::SavedEpisodes;
-use rowlock_episodes::programs::likeness;
 use rowlock_model::fault::{FaultKind, FaultTable};
 use rowlock_model::redact;
 use rowlock_model::scope::BackendKind;
@@ -41,6 +40,7 @@ use rowlock_real::search::SavedMoves;
 use rowlock_reports::saved_order::{Obstacle, OrderResult};
 use rowlock_scenarios::files::FileKind;
 use rowlock_scenarios::format::{Format, LaterVersion};
+use rowlock_testbed::programs::likeness;
 use rowlock_wire::explore::SeedOptions;
 
 pub(crate) use self::requirements::conditions_of;

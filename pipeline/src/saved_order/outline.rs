@@ -1,10 +1,10 @@
 //! The *outline* of a schedule says who takes each step, and has only the first word of each statement.
 //! It suffices for a replay, in which the programs supply the SQL and the values.
 
-use rowlock_episodes::programs::likeness::command_of;
 use rowlock_model::Outcome;
 use rowlock_model::redact::Secrets;
 use rowlock_model::schedule::Statement;
+use rowlock_testbed::programs::likeness::command_of;
 
 use super::{NEEDS_PROGRAMS, condition};
 use crate::run::ScheduleFile;

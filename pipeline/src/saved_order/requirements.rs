@@ -2,10 +2,10 @@
 
 use std::mem::discriminant;
 
-use rowlock_episodes::programs::likeness;
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::{Choice, ProcessId};
 use rowlock_model::scope::duration_text;
+use rowlock_testbed::programs::likeness;
 
 use super::{Conditions, Finder, SavedOrder, condition, text_of};
 use crate::run::Case;

@@ -4,8 +4,8 @@ use std::fmt;
 use std::time::Instant;
 
 use rowlock_episodes::{Extent, Series};
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::fault::FaultKind;
-use rowlock_model::live::rough_duration_text;
 use rowlock_model::number::with_separators;
 use rowlock_model::work::Budget;
 use rowlock_program::gauge::Gauge;

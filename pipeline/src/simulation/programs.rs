@@ -17,7 +17,7 @@ use rowlock_reports::shorten::one_line;
 use rowlock_scenarios::scenario::{Body, Launch, Process, SetupStep};
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::live::{add_first_job, start_micros};
+use rowlock_wire::explore::episodes::{add_first_job, start_micros};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 

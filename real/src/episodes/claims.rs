@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use rowlock_episodes::testbed::{Commit, Effects};
 use rowlock_model::{Dialect, Row, sql_text};
+use rowlock_testbed::{Commit, Effects};
 
 /// Some requests of workers.
 #[derive(Clone, Debug, Default)]
@@ -219,8 +219,8 @@ impl Claims {
 
 #[cfg(test)]
 mod tests {
-    use rowlock_episodes::testbed::RowChange;
     use rowlock_model::Value;
+    use rowlock_testbed::RowChange;
 
     use super::*;
 

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use rowlock_episodes::testbed::{Commit, PlaceKind, RowChange};
 use rowlock_model::{BatchResult, TransactionStatus};
+use rowlock_testbed::{Commit, PlaceKind, RowChange};
 
 use crate::proxy::connection::{Connection, Running};
 

@@ -4,8 +4,6 @@ use std::cell::RefCell;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use rowlock_episodes::programs::{MissedPolls, Reply};
-use rowlock_episodes::testbed::{Abort, Command, Commit, Effects, PlaceKind};
 use rowlock_model::client_action::{ClientAction, Disruption, Release};
 use rowlock_model::program::{START_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Loss, SessionId};
@@ -15,6 +13,8 @@ use rowlock_program::driver::Driven;
 use rowlock_program::{Environment, Exit, has_rows};
 use rowlock_scenarios::report::Report;
 use rowlock_scenarios::scenario::Body;
+use rowlock_testbed::programs::{MissedPolls, Reply};
+use rowlock_testbed::{Abort, Command, Commit, Effects, PlaceKind};
 
 use super::commits::{Attribution, Ending};
 use super::run::{Completions, Instance, Run};

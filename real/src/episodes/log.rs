@@ -5,15 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_episodes::testbed::{
-    Effects, FailedRun, RecordedRun, RecordedStep, RecordedTable, Topic,
-};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, Event, Schedule};
 use rowlock_model::story::{Entry, JobStory};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Row};
+use rowlock_testbed::{Effects, FailedRun, RecordedRun, RecordedStep, RecordedTable, Topic};
 
 use super::EpisodeOptions;
 use super::run::Run;

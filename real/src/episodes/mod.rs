@@ -1,4 +1,4 @@
-//! Runs [episodes](rowlock_episodes) on a real database, with the [proxy](crate::proxy) as their testbed.
+//! Runs episodes on a real database, with the [proxy](crate::proxy) as their [testbed](rowlock_testbed).
 //!
 //! The server's clock stands still, and moves only when the runner advances it, as do the clocks of the programs. A lease
 //! of an hour therefore expires in a few steps. A real database cannot undo or interrupt a statement, so every run starts
@@ -30,14 +30,13 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_episodes::programs::CanAddJob;
-use rowlock_episodes::testbed::{Error, RecordedRun, Topic};
-use rowlock_episodes::{Episodes, SavedEpisodes};
 use rowlock_model::rewrite::Rewriter;
 use rowlock_model::story::JobStory;
 use rowlock_model::verdict::Exploration;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::SetupStep;
+use rowlock_testbed::programs::CanAddJob;
+use rowlock_testbed::{Error, RecordedRun, RunEpisodes, SeriesId, Topic};
 
 pub use self::claims::Claims;
 use self::claims::Requests;
@@ -126,8 +125,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// Runs `episodes` on the database that [`set_up_episodes`](Self::set_up_episodes) has prepared. A violation comes with
-    /// the episodes that repeat it. See [`Episodes::run`] for the verdict.
+    /// Lets `run` perform the episodes of `series` on the database that [`set_up_episodes`](Self::set_up_episodes) has prepared.
     ///
     /// # Errors
     /// Fails with [`ProxyError::Invalid`] if a job cannot be added, or if the query of a property is invalid. Any other
@@ -138,19 +136,17 @@ impl Proxy {
     pub fn run_episodes(
         &mut self,
         options: &EpisodeOptions<'_>,
-        mut episodes: Episodes<'_>,
-    ) -> Result<(Exploration, Option<SavedEpisodes>), ProxyError> {
-        let mut testbed = ProxyTestbed::new(&self.database, options, episodes.series());
-        let result = episodes.run(&mut testbed, options.limits.depth as usize);
-        let (mut found, epilogue) = result.map_err(|error| match error {
+        series: SeriesId,
+        run: &mut RunEpisodes<'_>,
+    ) -> Result<Exploration, ProxyError> {
+        let mut testbed = ProxyTestbed::new(&self.database, options, series);
+        run(&mut testbed, options.limits.depth as usize).map_err(|error| match error {
             Error::Testbed { error, .. } => *error.downcast().expect("the testbed is the proxy"),
             Error::BrokenProducer(message) => ProxyError::Invalid(message),
             error @ (Error::Unsupported(_) | Error::Interrupted(_)) => {
                 ProxyError::Unsupported(error.to_string())
             }
-        })?;
-        let saved = epilogue.apply(&mut found);
-        Ok((found, saved))
+        })
     }
 
     /// Returns whether two workers of `case` could race inside one of the `claims` that its episodes have collected. No

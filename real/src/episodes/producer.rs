@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use rowlock_episodes::programs::{Finished, Outcome, Producer};
-use rowlock_episodes::testbed::{Command, Effects, PlaceKind};
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::schedule::Statement;
 use rowlock_oracle::output_tail;
 use rowlock_program::Program;
 use rowlock_program::driver::Driven;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{CommandLine, Enqueue};
+use rowlock_testbed::programs::{Finished, Outcome, Producer};
+use rowlock_testbed::{Command, Effects, PlaceKind};
 
 use super::EpisodeOptions;
 use super::commits::Completion;

@@ -7,9 +7,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use rowlock_episodes::Series;
-use rowlock_episodes::programs::{Excuse, MissedPolls, Transaction};
-use rowlock_episodes::testbed::{Command, Effects, RequestText, Session, StepKind};
 use rowlock_model::client_action::Release;
 use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::{BatchResult, TransactionStatus};
@@ -17,6 +14,9 @@ use rowlock_program::driver::{Driven, RESPONSE_PATIENCE};
 use rowlock_program::sqlite::StopRules;
 use rowlock_program::{EventWrite, seed};
 use rowlock_scenarios::report::Report;
+use rowlock_testbed::SeriesId;
+use rowlock_testbed::programs::{Excuse, MissedPolls, Transaction};
+use rowlock_testbed::{Command, Effects, RequestText, Session, StepKind};
 
 use super::EpisodeOptions;
 use super::commits::{Completion, UnreadCommit};
@@ -129,7 +129,7 @@ pub(super) struct Run<'a> {
     pub(super) round_time: i64,
     /// Whether rows have been committed or time has passed since the invariants were last checked.
     pub(super) needs_check: bool,
-    series: Series,
+    series: SeriesId,
 }
 
 impl<'a> Run<'a> {
@@ -137,7 +137,7 @@ impl<'a> Run<'a> {
     pub(super) fn begin(
         database: &'a Database,
         options: &'a EpisodeOptions<'a>,
-        series: Series,
+        series: SeriesId,
         since: i64,
         first_copy: &mut FirstCopy,
     ) -> Result<Run<'a>, Halt> {

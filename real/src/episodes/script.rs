@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use rowlock_episodes::programs::without_commit;
-use rowlock_episodes::testbed::Command;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::JOB_PLACEHOLDER;
+use rowlock_model::episodes::JOB_PLACEHOLDER;
 use rowlock_model::{DbError, Dialect, ErrorClass};
 use rowlock_program::ConnectionId;
+use rowlock_testbed::Command;
+use rowlock_testbed::programs::without_commit;
 
 /// The session in which a script adds its jobs, and the one in which it adds a late job.
 pub(super) const USUAL: ConnectionId = ConnectionId(0);

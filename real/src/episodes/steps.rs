@@ -1,8 +1,8 @@
 //! The steps that one process can take, and their numbers in a [`Choice`].
 
-use rowlock_episodes::testbed::Command;
 use rowlock_model::client_action::{Disruption, Release};
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
+use rowlock_testbed::Command;
 
 /// A step of one process. A `usize` is the index of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

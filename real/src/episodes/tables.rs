@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_episodes::testbed::{RecordedTable, RowChange};
 use rowlock_model::{DbError, ErrorClass, Row, Value};
+use rowlock_testbed::{RecordedTable, RowChange};
 
 use super::commits::Comparison;
 use crate::client::DbSession;

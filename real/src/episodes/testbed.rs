@@ -3,14 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rowlock_episodes::Series;
-use rowlock_episodes::testbed::{
-    Abort, Command, Effects, Error, FailedRun, PlaceKind, Process, Reporting, RequestText, Role,
-    Session, ShownJob, StepKind, Testbed, Topic,
-};
+use rowlock_model::episodes::{ENQUEUE, LiveCounts};
 use rowlock_model::fault::RowRun;
 use rowlock_model::leftover::Leftover;
-use rowlock_model::live::{ENQUEUE, LiveCounts};
 use rowlock_model::note::Note;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::scope::Scope;
@@ -18,6 +13,11 @@ use rowlock_model::verdict::{Bounds, Counts, Violation};
 use rowlock_model::{Dialect, Property};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{self, Enqueue, When};
+use rowlock_testbed::SeriesId;
+use rowlock_testbed::{
+    Abort, Command, Effects, Error, FailedRun, PlaceKind, Process, Reporting, RequestText, Role,
+    Session, ShownJob, StepKind, Testbed, Topic,
+};
 
 use super::EpisodeOptions;
 use super::log::RunLog;
@@ -36,7 +36,7 @@ use crate::search::server::coverage::InitialState;
 pub(super) struct ProxyTestbed<'a> {
     database: &'a Database,
     options: &'a EpisodeOptions<'a>,
-    series: Series,
+    series: SeriesId,
     start: EpisodeStart,
     run: Option<Run<'a>>,
     /// The runs that have ended since the last call of `forget`.
@@ -71,7 +71,7 @@ impl<'a> ProxyTestbed<'a> {
     pub(super) fn new(
         database: &'a Database,
         options: &'a EpisodeOptions<'a>,
-        series: Series,
+        series: SeriesId,
     ) -> ProxyTestbed<'a> {
         ProxyTestbed {
             database,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_episodes::programs::READING_MICROS;
 use rowlock_model::schedule::Statement;
 use rowlock_model::{DbError, ErrorClass, Guarantee, Isolation};
 use rowlock_mysql_packets::Login;
@@ -14,6 +13,7 @@ use rowlock_program::{
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Event, Step, StepAction, default_isolation};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
+use rowlock_testbed::programs::READING_MICROS;
 
 use super::connection::{Connection, Running};
 use super::database::Database;

@@ -48,7 +48,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_episodes::programs::alignment::{self, Realigned};
 use rowlock_model::finding::Finding;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::leftover::Leftover;
@@ -62,6 +61,7 @@ use rowlock_oracle::SerialOutcomes;
 use rowlock_program::sqlite::{StopLevel, StopRules};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction, Test, When};
+use rowlock_testbed::programs::alignment::{self, Realigned};
 
 use self::memory::Samples;
 pub use self::options::{

@@ -9,7 +9,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use rowlock_episodes::programs::alignment::Alignment;
 use rowlock_model::finding::Finding;
 use rowlock_model::http::Request;
 use rowlock_model::observed::Observed;
@@ -18,6 +17,7 @@ use rowlock_model::verdict::{Counts, Violation};
 use rowlock_oracle::{Exemption, KnownTurn};
 use rowlock_program::Credential;
 use rowlock_scenarios::Case;
+use rowlock_testbed::programs::alignment::Alignment;
 
 use crate::halt::{Interrupt, MemorySymptom};
 use crate::proxy::Swap;

@@ -11,9 +11,9 @@ mod table_locks;
 mod upgrade;
 
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, LockFate, Pattern};
+use rowlock_model::episodes::{ENQUEUE, rough_duration_text};
 use rowlock_model::finding::Finding;
 use rowlock_model::inspection::{RowVersion, Trace};
-use rowlock_model::live::{ENQUEUE, rough_duration_text};
 use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;

@@ -28,9 +28,9 @@ use std::time::Duration;
 use rowlock_model::Dialect;
 use rowlock_model::blame::{self, Blame};
 use rowlock_model::cause::ChangeKind;
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::finding;
 pub use rowlock_model::finding::FindingKind;
-use rowlock_model::live::rough_duration_text;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::verdict::Violation;
 

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rowlock_model::episodes::JOB_PLACEHOLDER;
 use rowlock_model::http::Request;
-use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_model::program::{REPORT_STEP, REPORT_WORDS_MAX, Supervision};
 use rowlock_model::redact;
 

@@ -3,13 +3,13 @@
 
 mod command_line;
 mod coordination;
+mod episodes;
 mod external;
 mod http;
 #[cfg(feature = "json-schema")]
 mod json_schema;
 mod keys;
 mod levels;
-mod live;
 mod parse;
 mod pinned;
 mod process;
@@ -45,10 +45,10 @@ use crate::unclear_lines::UnclearLines;
 use crate::versions::default_versions;
 
 pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
+pub use episodes::{Enqueue, Live};
 pub use external::{CommandLine, External, Launch};
 #[cfg(feature = "json-schema")]
 pub use json_schema::json_schema;
-pub use live::{Enqueue, Live};
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::{parse_duration, parse_milliseconds};
 pub use service::{ServiceAddress, Services};

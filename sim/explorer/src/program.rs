@@ -202,7 +202,7 @@ pub trait ExternalProgram {
     fn timed_out_request(&self, last_step: usize) -> Option<RequestOrigin>;
 }
 
-/// The explorer's interface to an unmodified program in [episodes](crate::Explorer::live).
+/// The explorer's interface to an unmodified program in [episodes](crate::Explorer::episodes).
 pub trait LiveProgram {
     /// Returns the number of times that the program has been started.
     fn runs(&self) -> u64;
@@ -505,7 +505,7 @@ impl ProcessSpec {
     }
 
     /// Declares that the process represents an unmodified worker that never exits, which
-    /// [episodes](crate::Explorer::live) test with random schedules. For an exhaustive search, use
+    /// [episodes](crate::Explorer::episodes) test with random schedules. For an exhaustive search, use
     /// [`external`](Self::external) instead.
     #[doc(hidden)]
     #[must_use]

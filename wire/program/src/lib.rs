@@ -68,8 +68,8 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 use rowlock_model::call_stack::CallStack;
+use rowlock_model::episodes::JOB_PLACEHOLDER;
 use rowlock_model::http::{Request, Response};
-use rowlock_model::live::JOB_PLACEHOLDER;
 use rowlock_scenarios::scenario::{Launch, Services};
 use rowlock_scenarios::unclear_lines::UnclearLines;
 use rustix::io::Errno;

@@ -35,14 +35,14 @@
 //! * `leftovers` derives from the recording what the search has left out.
 //! * `process` presents the recording to the explorer as an ordinary process, and `client` creates
 //!   that process for a program.
-//! * [`live`] runs workers that never exit, once each and without a recording.
+//! * [`episodes`] runs workers that never exit, once each and without a recording.
 
 mod calls;
 mod client;
 mod clock;
+pub mod episodes;
 mod http;
 mod leftovers;
-pub mod live;
 mod playback;
 mod process;
 mod recording;

@@ -16,7 +16,6 @@ use futures_util::future::{AbortHandle, Either, abortable, select, select_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_episodes::programs::SHORTEST_TIMEOUT;
 use rowlock_explorer::runtime::{RequestOrigin, Rewriter, SimHost, SimSession, TransactionState};
 use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
@@ -24,6 +23,7 @@ use rowlock_model::program::REPORT_STEP;
 use rowlock_model::{ErrorClass, Host, Session, Value};
 use rowlock_oracle::Answer;
 use rowlock_program::Ending;
+use rowlock_testbed::programs::SHORTEST_TIMEOUT;
 
 use self::calls::Calls;
 use super::clock::start_of_second;

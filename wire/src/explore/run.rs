@@ -5,7 +5,7 @@
 
 mod backend;
 mod deferred;
-mod live;
+mod episodes;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -16,7 +16,6 @@ use std::time::Duration;
 use regex::{Captures, Regex};
 use rowlock_engine::limits::count_work;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_episodes::programs::{MissedPolls, Reply};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
@@ -26,6 +25,7 @@ use rowlock_program::{
     Activity, Admission, Call, ConnectionId, Ending, Environment, Exit, Files, GoWrite, Instance,
     Program, Templates,
 };
+use rowlock_testbed::programs::{MissedPolls, Reply};
 
 use self::deferred::Deferred;
 pub(super) use self::timers::{Waking, last_silent_timer};

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::limits;
-use rowlock_episodes::programs::DEFAULT_REPEATS;
 use rowlock_model::DbError;
 use rowlock_model::leftover::{Leftover, LeftoverKind};
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::verdict::Bounds;
 use rowlock_program::driver::{BUSY_TIMEOUT, DEFAULT_TIMEOUT};
 use rowlock_program::{Denial, ProgramError, ServerState};
+use rowlock_testbed::programs::DEFAULT_REPEATS;
 
 use super::supervision;
 

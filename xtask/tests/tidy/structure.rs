@@ -13,7 +13,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("claims", "model codec"),
     ("lnd", "model claims"),
     ("oracle", "model"),
-    ("episodes", "model"),
+    ("testbed", "model"),
+    ("episodes", "model testbed"),
     ("scenarios", "model"),
     ("testing", "model claims scenarios real"),
     ("engine", "model"),
@@ -22,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("postgres", "model engine sql-postgres"),
     ("mysql", "model engine sql-mysql-sqlite"),
     ("sqlite", "model engine sql-mysql-sqlite"),
-    ("explorer", "model oracle episodes engine"),
+    ("explorer", "model oracle testbed engine"),
     (
         "sim",
         "model claims lnd scenarios engine explorer postgres mysql sqlite",
@@ -33,11 +34,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("mysql-packets", "model"),
     (
         "wire",
-        "model codec oracle episodes engine sql-postgres sql-mysql-sqlite explorer program mysql-packets",
+        "model codec oracle testbed engine sql-postgres sql-mysql-sqlite explorer program mysql-packets",
     ),
     (
         "real",
-        "model codec oracle episodes scenarios program mysql-packets",
+        "model codec oracle testbed scenarios program mysql-packets",
     ),
     ("reports", "model scenarios"),
     (
@@ -46,7 +47,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "pipeline",
-        "model oracle episodes scenarios engine explorer sim program wire real reports embedded",
+        "model oracle testbed episodes scenarios engine explorer sim program wire real reports embedded",
     ),
     ("throughput", "model claims real"),
     ("cli", "pipeline throughput engine real scenarios sim"),
@@ -87,11 +88,8 @@ const SCAN_LAYERS: [&str; 9] = [
 ];
 
 /// The layers of `model/episodes/src`, which are ordered like [`SCAN_LAYERS`].
-const EPISODE_LAYERS: [&str; 14] = [
+const EPISODE_LAYERS: [&str; 11] = [
     "time",
-    "sampler",
-    "testbed",
-    "programs",
     "roster",
     "plan",
     "history",

@@ -387,7 +387,7 @@ mod tests {
 
     use super::*;
     use crate::roster::Roster;
-    use crate::sampler::Sampler;
+    use rowlock_testbed::sampler::Sampler;
 
     pub(super) fn catalog() -> Catalog {
         Catalog::new(

@@ -30,11 +30,11 @@ use crate::plan::{
     Trigger,
 };
 use crate::roster::Roster;
-use crate::sampler::Sampler;
 use crate::time::{
     LEAST_LATENESS, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, SHORT_SETTLING, YEAR,
     allowed_lateness,
 };
+use rowlock_testbed::sampler::Sampler;
 
 /// The length of a quick restart of the database, in microseconds. A worker that exits in a long
 /// outage may survive this one, but without one of its tasks.

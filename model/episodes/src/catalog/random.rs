@@ -11,8 +11,8 @@ use crate::plan::{
     Action, Fault, Injection, Moment, Order, OutageForm, Place, PlaceKind, Plan, Rule, Trigger,
     Victim, Wakener,
 };
-use crate::sampler::Sampler;
 use crate::time::{LONG_SETTLING, MILLISECOND, SECOND, SETTLING, SHORT_SETTLING, max_length};
+use rowlock_testbed::sampler::Sampler;
 
 /// How far a generated run has come.
 #[derive(Clone, Copy, Debug)]

@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Property};
 
 use super::horizon::{Horizon, LossEvidence};
 use crate::plan::{Action, Fault, Place, Plan, Trigger};
-pub(crate) use crate::testbed::RowChange;
+pub(crate) use rowlock_testbed::RowChange;
 
 /// One thing that has happened in a run. A step can cause several entries, whose order among each
 /// other has no meaning for the program.

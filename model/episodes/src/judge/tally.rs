@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::episodes::LiveCounts;
 use rowlock_model::fault::{FaultKind, FaultTable, Repetition, RowNote};
-use rowlock_model::live::LiveCounts;
 use rowlock_model::note::Note;
 use rowlock_model::program::Reported;
 use rowlock_model::{DbError, ErrorClass, Property};

@@ -19,8 +19,8 @@ use rowlock_model::{Dialect, work};
 use super::state::{Episode, Outage, Shutdown, Stage, Stop};
 use crate::history::{Reaction, Record};
 use crate::plan::{OutageForm, Trigger};
-use crate::testbed::{Command, StepKind};
 use crate::time::GRACE_PERIOD;
+use rowlock_testbed::{Command, StepKind};
 
 /// The number of steps for which timers fire on time in an outage of idle workers, which may count their
 /// attempts to connect.

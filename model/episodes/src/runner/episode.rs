@@ -12,7 +12,7 @@ use super::state::{Episode, Stop, Target};
 use crate::history::{Ending, Record};
 use crate::pace::{Next, Situation, StepKey, Turn};
 use crate::plan::{Order, PlaceKind, Trigger};
-use crate::testbed::{Abort, Error, StepKind};
+use rowlock_testbed::{Abort, Error, StepKind};
 
 /// The number of consecutive steps after which the clock advances although the workers have not
 /// slept. Some workers poll without ever sleeping, and time would otherwise never pass. The first

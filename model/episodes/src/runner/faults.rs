@@ -8,8 +8,8 @@ use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use super::state::{Delay, Episode, Stop, Target};
 use crate::history::Record;
 use crate::plan::{Fault, Injection, Trigger, Victim, Wakener};
-use crate::testbed::{Command, Role, StepKind};
 use crate::time::MILLISECOND;
+use rowlock_testbed::{Command, Role, StepKind};
 
 impl Episode<'_> {
     /// Returns whether a fault can strike `target` at its step.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::testbed::PlaceKind;
+use rowlock_testbed::PlaceKind;
 
 /// The digest of a statement, and that of the [one before](crate::plan::Place::previous).
 type Statement = (u64, Option<u64>);

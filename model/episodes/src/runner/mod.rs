@@ -1,4 +1,4 @@
-//! The *runner*, which performs the rules of a plan on a [testbed](crate::testbed), and records what happens. It does
+//! The *runner*, which performs the rules of a plan on a [testbed](rowlock_testbed), and records what happens. It does
 //! not know why the plan was made or which database the workers use, and it judges nothing.
 //!
 //! * `state` has what the other parts share, and `agenda` has the rules that have not fired yet.
@@ -36,7 +36,7 @@ use self::statements::Statements;
 use crate::history::{Ending, Record};
 use crate::judge::Judge;
 use crate::plan::Plan;
-use crate::testbed::{Abort, Error, START_OFFSET, Testbed};
+use rowlock_testbed::{Abort, Error, START_OFFSET, Testbed};
 
 /// Executes the episodes of one series.
 ///

@@ -10,7 +10,7 @@ use super::agenda::RESTART_DELAY;
 use super::state::{Episode, Stop};
 use crate::history::{Ending, EventRole, Exit, Record, Writer};
 use crate::plan::{Order, Wakener};
-use crate::testbed::{Commit, StepKind};
+use rowlock_testbed::{Commit, StepKind};
 
 impl Episode<'_> {
     /// Takes a step, and then [breaks the deadlock](Self::break_deadlock) that it may have caused.

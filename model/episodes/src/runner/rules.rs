@@ -6,7 +6,7 @@ use super::agenda::RESTART_DELAY;
 use super::state::{Episode, Stop, Target};
 use crate::history::{Ending, LostJob, Postponement, Record};
 use crate::plan::{Action, Moment, Place, PlaceKind, Rule, Trigger, Wakener};
-use crate::testbed::{Command, Role};
+use rowlock_testbed::{Command, Role};
 
 impl Episode<'_> {
     /// Returns the first rule that `is_wanted` accepts, if it fires now.

@@ -7,7 +7,7 @@ use rowlock_model::sql_text;
 use rustc_hash::FxBuildHasher;
 
 use super::state::Episode;
-use crate::testbed::{PlaceKind, Role, StepKind};
+use rowlock_testbed::{PlaceKind, Role, StepKind};
 
 /// Hashes the index of a program together with those of `words` that contain no digit. Words with
 /// digits are mostly values and generated names, which differ between executions of the same code.
@@ -51,7 +51,7 @@ impl Episode<'_> {
     }
 
     /// Classifies a step that sends a statement or reports an event, if the testbed can
-    /// [foresee](crate::testbed::Testbed::foresee) its effect.
+    /// [foresee](rowlock_testbed::Testbed::foresee) its effect.
     pub(super) fn place_kind(&mut self, choice: Choice, is_decided: bool) -> Option<PlaceKind> {
         match self.connection_of(choice) {
             Some(_) => self.testbed.foresee(choice, is_decided),

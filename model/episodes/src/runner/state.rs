@@ -13,8 +13,8 @@ use crate::history::{Ending, Entry, Record, Summary};
 use crate::judge::Judge;
 use crate::pace::Pace;
 use crate::plan::{Fault, Injection, Place, Plan, Rule};
-use crate::sampler::Sampler;
-use crate::testbed::{Abort, Command, Effects, Role, Testbed};
+use rowlock_testbed::sampler::Sampler;
+use rowlock_testbed::{Abort, Command, Effects, Role, Testbed};
 
 /// The places of the steps of one run of a replay.
 #[derive(Clone, Debug, Default)]

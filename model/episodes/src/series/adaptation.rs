@@ -23,9 +23,9 @@ use rowlock_model::schedule::{Choice, Event, ProcessId, StatementKind};
 
 use super::saved_episodes::SavedEpisodes;
 use crate::plan::{Place, PlaceKind, Plan, Trigger};
-use crate::programs::alignment::UNTRIED;
-use crate::programs::likeness;
 use crate::runner::Trail;
+use rowlock_testbed::programs::alignment::UNTRIED;
+use rowlock_testbed::programs::likeness;
 
 /// The number of other random orders that are tried if the saved one cannot be followed.
 const OTHER_ORDERS: u64 = 3;
@@ -432,9 +432,21 @@ impl Repairs {
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::schedule::{RequestId, Statement};
+
     use super::*;
     use crate::plan::{Action, Fault, Injection, Moment};
-    use crate::programs::likeness::tests::step;
+
+    /// Returns the step in which the process with this number sends `sql`.
+    fn step(process: u8, sql: &str) -> Event {
+        Event {
+            choice: Choice::Step(ProcessId(process), RequestId(0)),
+            actor: "worker".into(),
+            step: None,
+            statement: Some(Statement::batch(sql)),
+            outcome: None,
+        }
+    }
 
     fn place(site: u64, kind: PlaceKind) -> Place {
         Place {

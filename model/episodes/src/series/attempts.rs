@@ -12,7 +12,7 @@ use crate::catalog::recovery::with_second_attempt_interrupted;
 use crate::history::Strike;
 use crate::judge::{Finding, Judgment, Unknown};
 use crate::plan::Place;
-use crate::testbed::Error;
+use rowlock_testbed::Error;
 
 impl SeriesRun<'_> {
     /// Decides whether the `failure` of an episode of a sweep counts.

@@ -3,8 +3,8 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::fault::{FaultKind, FaultRow, FaultTable, RowNote};
-use rowlock_model::live::rough_duration_text;
 use rowlock_model::note::{Note, Setting};
 
 use super::examples::{Example, Examples};

@@ -11,8 +11,8 @@ use super::state::{Failure, Halt, SeriesRun};
 use crate::history::{Ending, InjectedFault, Record, Strike};
 use crate::judge::{ControlResult, Finding, Judgment, Unknown};
 use crate::plan::{Order, Plan, Punctuality};
-use crate::testbed::{Error, FailedRun};
 use crate::time::{FINAL_SETTLING, duration};
+use rowlock_testbed::{Error, FailedRun};
 
 /// Returns the steps of those `faults` that can have caused the repetition of a job in `run`. They are
 /// the faults of the first episode that has struck since the job was added, and the later faults of

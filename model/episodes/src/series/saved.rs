@@ -22,9 +22,9 @@ use crate::catalog::job_path::{CorePoint, JobPath, statements_per_place};
 use crate::history::{Record, Summary};
 use crate::judge::{Judgment, Unknown};
 use crate::plan::{Fault, Place, Plan, Rule};
-use crate::programs::alignment::UNTRIED;
-use crate::testbed::Error;
 use crate::time::FINAL_SETTLING;
+use rowlock_testbed::Error;
+use rowlock_testbed::programs::alignment::UNTRIED;
 
 /// The greatest number of repairs, and of other placements of its faults, that one replay tries. A replay that needs more
 /// is inconclusive.

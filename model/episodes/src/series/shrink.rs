@@ -7,8 +7,8 @@ use rowlock_model::work::Allowance;
 use super::state::{Failure, Halt, SeriesRun};
 use crate::catalog::simpler::{Candidate, Original, PASSES};
 use crate::judge::{Control, Judgment};
-use crate::testbed::Error;
 use crate::time::NOTABLE_LATENESS;
+use rowlock_testbed::Error;
 
 /// The result of trying a simpler run.
 enum Trial {

@@ -12,8 +12,8 @@ use crate::catalog::Catalog;
 use crate::history::{History, Horizon, Strike};
 use crate::judge::{Finding, Judge, Unknown};
 use crate::runner::Runner;
-use crate::sampler::Sampler;
-use crate::testbed::Error;
+use rowlock_testbed::Error;
+use rowlock_testbed::sampler::Sampler;
 
 /// A function that is called after each episode, with the numbers of steps and of episodes in the series so far. It may end the
 /// series, with a reason for the verdict `incomplete`.

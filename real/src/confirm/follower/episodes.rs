@@ -2,7 +2,7 @@
 //! an outage.
 
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::late_job;
+use rowlock_model::episodes::late_job;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
 
 use super::{Follower, producer};

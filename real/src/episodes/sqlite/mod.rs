@@ -19,14 +19,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_episodes::Series;
-use rowlock_episodes::programs::Reply;
-use rowlock_episodes::testbed::{Command, Commit, Effects, PlaceKind, RecordedTable, Session};
 use rowlock_model::client_action::{ClientAction, Disruption};
 use rowlock_model::schedule::{Choice, ProcessId, Statement};
 use rowlock_model::{DbError, ErrorClass, Outcome, Row, TransactionStatus};
 use rowlock_oracle::Table;
 use rowlock_program::sqlite::{FileUse, Refusal, ScheduledFile, Stop, StopPlace};
+use rowlock_testbed::SeriesId;
+use rowlock_testbed::programs::Reply;
+use rowlock_testbed::{Command, Commit, Effects, PlaceKind, RecordedTable, Session};
 
 use self::places::Places;
 use super::EpisodeOptions;
@@ -130,7 +130,7 @@ pub(super) fn describe(disruption: Disruption) -> Option<ClientAction> {
 pub(super) fn examine_file(
     database: &Database,
     options: &EpisodeOptions<'_>,
-    series: Series,
+    series: SeriesId,
     since: i64,
 ) -> Result<(), Halt> {
     while let Some(dbms) = database.dbms.file().filter(|it| !it.is_examined.get()) {

@@ -1,8 +1,8 @@
 //! Converts the differences between two copies of a SQLite file into the changes that the runner follows.
 
-use rowlock_episodes::testbed::{RecordedTable, RowChange};
 use rowlock_model::Value;
 use rowlock_oracle::Table;
+use rowlock_testbed::{RecordedTable, RowChange};
 
 use crate::episodes::tables::pair;
 use crate::halt::Halt;

@@ -237,7 +237,7 @@ pub(crate) enum Prefix<'a> {
     /// statement that follows it.
     BeforeRewriting(&'a [(usize, Move)]),
     /// The prefix is that of a saved order with these events. The programs may since have
-    /// [gained](rowlock_episodes::programs::likeness::is_added) statements such as `SET`, each of which is
+    /// [gained](rowlock_testbed::programs::likeness::is_added) statements such as `SET`, each of which is
     /// sent just before the next move of its process.
     Saved(&'a [(usize, Move)], &'a [Event]),
     /// Like `Exact`, but the process that has had this stall seems to start later by as much instead. Any

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rowlock_episodes::testbed::ViolatedQuery;
 use rowlock_model::fault::NO_JOB_IS_LOST;
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::leftover::{Leftover, LeftoverKind};
@@ -14,6 +13,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
 use rowlock_scenarios::report::Report;
 use rowlock_scenarios::scenario::{Test, When};
+use rowlock_testbed::ViolatedQuery;
 
 use super::commits::CommitLog;
 use super::outcome::Start;

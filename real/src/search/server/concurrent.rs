@@ -4,13 +4,13 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-use rowlock_episodes::programs::alignment::Alignment;
-use rowlock_episodes::programs::likeness;
 use rowlock_model::Outcome;
 use rowlock_model::leftover::LeftoverKind;
 use rowlock_model::schedule::{Event, Loss, ProcessId};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
+use rowlock_testbed::programs::alignment::Alignment;
+use rowlock_testbed::programs::likeness;
 
 use super::accesses::Tracker;
 use super::checks::Checks;

@@ -7,7 +7,7 @@ mod details;
 mod layout;
 
 use maud::{Markup, html};
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::story::{Cell, Entry, Fault, Happening, JobRow, JobStory, WriteKind};
 
 use self::layout::{Content, Line};

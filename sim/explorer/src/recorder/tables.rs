@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction, ExtendedStatement};
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
-use rowlock_episodes::testbed::RecordedTable;
 use rowlock_model::inspection::{ServerState, TableState};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{QueryResult, Row, Value};
+use rowlock_testbed::RecordedTable;
 
 /// The number of tables up to which a trace shows all of them. With more, it shows only the tables
 /// that the run uses.

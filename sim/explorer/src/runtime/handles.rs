@@ -11,7 +11,7 @@ use std::time::Duration;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_engine::splitmix;
 use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::program::coarse_time;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,

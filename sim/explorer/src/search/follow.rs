@@ -8,13 +8,13 @@
 
 use std::ops::ControlFlow;
 
-use rowlock_episodes::programs::alignment::{self, Alignment, Realigned};
-use rowlock_episodes::programs::likeness;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::preemption::PausePoint;
 use rowlock_model::schedule::{Choice, Event, ProcessId, RequestId, Schedule, Statement};
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{Outcome, work};
+use rowlock_testbed::programs::alignment::{self, Alignment, Realigned};
+use rowlock_testbed::programs::likeness;
 
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};

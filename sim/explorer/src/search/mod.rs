@@ -1,11 +1,11 @@
 //! Search algorithms over the state space, and the replay and shrinking of counterexamples.
 
 pub(crate) mod dfs;
+pub(crate) mod episodes;
 mod findings;
 mod follow;
 pub(crate) mod levels;
 mod limited;
-pub(crate) mod live;
 mod lockstep;
 pub(crate) mod modes;
 pub(crate) mod outcomes;

@@ -2,10 +2,10 @@
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
-use rowlock_episodes::random_below;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
+use rowlock_testbed::sampler::random_below;
 
 use super::sample_coverage::Coverage;
 use crate::error::{ExploreError, describe_depth_limit};

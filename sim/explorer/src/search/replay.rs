@@ -14,8 +14,8 @@ use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::recorder::Recorder;
 use crate::runtime::{RequestOrigin, response_outcome};
+use crate::state::episodes::OUTAGE_START_REQUEST;
 use crate::state::global::{GlobalState, PathAbort};
-use crate::state::live::OUTAGE_START_REQUEST;
 use crate::state::programs::START_REQUEST;
 use crate::state::trie::NodeId;
 

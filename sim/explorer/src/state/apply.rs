@@ -14,13 +14,13 @@ use rowlock_model::schedule::{Choice, Loss, ProcessId, Run, SessionId};
 use rowlock_model::verdict::Unsupported;
 
 use super::delays::Pause;
+use super::episodes::OUTAGE_START_REQUEST;
 use super::global::{
     Budget, ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState,
     connection_lost_error, open_session,
 };
 use super::hash::digest_of;
 use super::learned::Fact;
-use super::live::OUTAGE_START_REQUEST;
 use super::object::{ExplorerObject, Fault};
 use super::programs::START_REQUEST;
 use super::trie::{Action, NodeId};

@@ -41,8 +41,8 @@ impl GlobalState {
     /// Returns whether a process can perform an action that uses no session.
     pub(super) fn is_local_enabled(&self, process: usize, action: &ClientAction) -> bool {
         let ClientAction::WaitForSignal(name) = action else {
-            // Only the scheduler of the episodes performs these actions. See `state::live`.
-            return !super::live::is_unlisted(action);
+            // Only the scheduler of the episodes performs these actions. See `state::episodes`.
+            return !super::episodes::is_unlisted(action);
         };
         let shift = self.config.actors[process].signal_shift(name);
         shift

@@ -6,7 +6,7 @@ use std::ops::Range;
 use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::observed::WindowStart;
 use rowlock_model::schedule::{Event, final_outcome};
 use rowlock_model::sql_text::TransactionControl::Commit;

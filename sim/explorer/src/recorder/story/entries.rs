@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::trace::Reason;
 use rowlock_model::client_action::{ClientAction, Release};
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::story::{ColumnChange, Entry, Fault, Happening, Moment, RowWrite, WriteKind};

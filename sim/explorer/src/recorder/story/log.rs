@@ -7,7 +7,7 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::{ClientAction, Disruption};
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::observed::{Access, Observed, RowChange};
 use rowlock_model::program::START_STEP;
 use rowlock_model::schedule::{Choice, Event, Schedule};

@@ -31,7 +31,6 @@ use std::collections::BTreeMap;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits};
-use rowlock_episodes::testbed::{RecordedRun, Topic};
 use rowlock_model::Property;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
@@ -41,6 +40,7 @@ use rowlock_model::observed::{Observed, ObservedInput};
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::story::{Datum, Entry, Fate, Fault, Happening, JobStory};
 use rowlock_model::verdict::Violation;
+use rowlock_testbed::{RecordedRun, Topic};
 
 use self::log::Log;
 pub(crate) use self::log::Steps;

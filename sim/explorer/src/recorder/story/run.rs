@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_engine::trace::{RoutineStatement, TraceEvent, TracedScan, is_same_version};
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::schedule::{Statement, StatementKind};
 use rowlock_model::sql_text::{self, shape};
 use rowlock_model::story::{ConnectionName, Source};

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceEvent;
-use rowlock_episodes::testbed::ShownJob;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::live::{ENQUEUE, late_job};
+use rowlock_model::episodes::{ENQUEUE, late_job};
 use rowlock_model::schedule::Event;
 use rowlock_model::story::{Fate, JobRow, Version};
 use rowlock_model::{QueryResult, Row};
+use rowlock_testbed::ShownJob;
 
 use super::recorded::searched_rows;
 use super::run::{Call, Run, Write};

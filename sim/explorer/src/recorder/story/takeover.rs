@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use rowlock_engine::database::BoxedEngine;
-use rowlock_model::live::ENQUEUE;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::story::{Entry, Fault, Happening, Takeover};
 
 use super::run::{Call, Write};

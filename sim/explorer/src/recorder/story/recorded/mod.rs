@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 
 use rowlock_engine::trace::TraceEvent;
-use rowlock_episodes::testbed::{RecordedRun, RecordedStep, RowChange};
 use rowlock_model::schedule::{Choice, Event, ProtocolStep, Statement, StatementKind};
 use rowlock_model::sql_text::{self, TransactionControl, Verb, shape, tokens};
 use rowlock_model::story::LockWait;
 use rowlock_model::{Dialect, ErrorClass, Outcome, QueryResult, Row, Value};
+use rowlock_testbed::{RecordedRun, RecordedStep, RowChange};
 
 use super::log::{Log, Process, Session, Step, connection_name};
 use super::run::returned_rows;

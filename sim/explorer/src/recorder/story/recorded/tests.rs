@@ -1,13 +1,13 @@
 use std::sync::Arc;
 
-use rowlock_episodes::testbed::{RecordedTable, ShownJob, Topic, ViolatedQuery};
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::fault::{NO_JOB_IS_LOST, ONLY_A_FAULT_REPEATS};
-use rowlock_model::live::ENQUEUE;
 use rowlock_model::schedule::{ProcessId, RequestId, Schedule};
 use rowlock_model::story::{Datum, Fate, Happening, JobStory, Life};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Column, Property};
+use rowlock_testbed::{RecordedTable, ShownJob, Topic, ViolatedQuery};
 
 use super::*;
 use crate::recorder::story::tell_recorded;

@@ -1,11 +1,11 @@
 //! Finds out what a request of a producer, the program that adds jobs to the queue, has done toward its job.
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
-use rowlock_episodes::programs::{Finished, Outcome, Transaction};
 use rowlock_model::sql_text::{Statement, Token, Verb};
 use rowlock_model::{Dialect, TransactionStatus};
 use rowlock_sql_postgres::plan::oid::is_builtin_function;
 use rowlock_sql_postgres::plan::qualified::quote_identifier;
+use rowlock_testbed::programs::{Finished, Outcome, Transaction};
 
 use crate::explore::requests::sql_of;
 

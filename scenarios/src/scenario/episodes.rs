@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use rowlock_model::Dialect;
-use rowlock_model::live::JOB_PLACEHOLDER;
+use rowlock_model::episodes::JOB_PLACEHOLDER;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::work::Budget;
 

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use futures_util::future::join;
-use rowlock_episodes::programs::without_commit;
 use rowlock_explorer::runtime::{SimHost, SimSession};
 use rowlock_explorer::{ProcessSpec, Worker};
-use rowlock_model::live::{ENQUEUE, JOB_PLACEHOLDER};
+use rowlock_model::episodes::{ENQUEUE, JOB_PLACEHOLDER};
 use rowlock_model::{DbError, ErrorClass, Host, Session};
+use rowlock_testbed::programs::without_commit;
 
 /// Returns the process that adds each job with the script `sql`, in which `{n}` stands for the job's number.
 pub fn script_producer(sql: Arc<str>) -> ProcessSpec {

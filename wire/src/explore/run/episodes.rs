@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use rowlock_episodes::programs::MissedPolls;
 use rowlock_model::DbError;
 use rowlock_model::client_action::{Disruption, Release};
 use rowlock_program::driver::{Input, Pace, SleepLimit};
 use rowlock_program::{EventWrite, Exit, closing_error};
+use rowlock_testbed::programs::MissedPolls;
 
 use super::{Behavior, Run};
 use crate::explore::stop::{ProgramLimits, Stop};

@@ -1,6 +1,6 @@
 //! Types for the episodes, the stage of a check that runs programs under random schedules. That stage
-//! covers what the exhaustive search leaves out, such as the later polls of a worker. In the names of
-//! types, functions and JSON keys that concern it, the word `live` stands for this stage.
+//! covers what the exhaustive search leaves out, such as the later polls of a worker. The JSON key for this
+//! stage is `live`, and the types that are stored under it begin with that word.
 //!
 //! The workers start once, and handle many jobs under a seeded random scheduler that also injects
 //! faults. An *episode* adds a few jobs, usually injects at most one fault, and lasts until the jobs
@@ -53,7 +53,7 @@ pub struct LiveScope {
     pub series: Option<u32>,
 }
 
-/// Statistics on the jobs, events and injected faults of the [episodes](crate::live) of a check.
+/// Statistics on the jobs, events and injected faults of the [episodes](crate::episodes) of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveCounts {
     /// The number of episodes (random batches of jobs and faults) that have ended, or have violated

@@ -4,7 +4,8 @@
 use rowlock_model::ErrorClass;
 use rowlock_model::client_action::Disruption;
 
-use crate::time::SECOND;
+/// A second in microseconds.
+const SECOND: i64 = 1_000_000;
 
 /// The shortest wait for a reply, in microseconds, that may make a program time out.
 pub const SHORTEST_TIMEOUT: i64 = SECOND;

@@ -1,4 +1,4 @@
-//! The decisions about running programs that every [testbed](crate::testbed) must make in the same way.
+//! The decisions about running programs that every [testbed](crate::Testbed) must make in the same way.
 
 pub mod alignment;
 mod excuse;

@@ -10,8 +10,6 @@ use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::ClientReply;
-use rowlock_episodes::programs::Transaction;
-use rowlock_episodes::programs::{Excuse, Producer, READING_MICROS};
 use rowlock_explorer::runtime::{RequestOrigin, SimHost, SimSession};
 use rowlock_explorer::{Worker, output_tail};
 use rowlock_model::client_action::{ClientAction, Disruption, Release};
@@ -19,6 +17,8 @@ use rowlock_model::program::{CALL_STEP, WAKE_STEP};
 use rowlock_model::sql_text::Verb;
 use rowlock_model::{Host, Session, Value};
 use rowlock_program::{EventWrite, Exit, Program};
+use rowlock_testbed::programs::Transaction;
+use rowlock_testbed::programs::{Excuse, Producer, READING_MICROS};
 
 use super::commits;
 use super::history::{Histories, Input, StepId};

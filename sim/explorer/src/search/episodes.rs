@@ -1,4 +1,4 @@
-//! Runs [episodes](rowlock_episodes) on the simulator. The state of an exploration serves as their testbed, so a
+//! Runs episodes on the simulator. The state of an exploration serves as their [testbed](rowlock_testbed), so a
 //! step of an episode is a [`Choice`] of the explorer, and a counterexample can be replayed like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,21 +7,20 @@ use std::sync::Arc;
 use rowlock_engine::database::ServerEvent;
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
-use rowlock_episodes::testbed::{
-    Abort, Command, Commit, Effects, Error, FailedRun, PlaceKind, Process, Reporting, RequestText,
-    Role, RowChange, Session, ShownJob, StepKind, Testbed,
-};
-use rowlock_episodes::{Episodes, SavedEpisodes};
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::episodes::LiveCounts;
 use rowlock_model::fault::RowRun;
 use rowlock_model::leftover::Leftover;
-use rowlock_model::live::LiveCounts;
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{Choice, Event, ProcessId, RequestId};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
 use rowlock_model::{Dialect, Outcome, Property};
+use rowlock_testbed::{
+    Abort, Command, Commit, Effects, Error, FailedRun, PlaceKind, Process, Reporting, RequestText,
+    Role, RowChange, RunEpisodes, Session, ShownJob, StepKind, Testbed,
+};
 
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
@@ -33,8 +32,8 @@ use crate::runtime::{
     UNHANDLED_SIGNAL_EVENT, response_outcome,
 };
 use crate::state::choices::is_work;
+use crate::state::episodes::OUTAGE_START_REQUEST;
 use crate::state::global::{GlobalMark, GlobalState, PathAbort, Phase};
-use crate::state::live::OUTAGE_START_REQUEST;
 use crate::state::programs::START_REQUEST;
 use crate::state::trie::Action;
 
@@ -42,26 +41,19 @@ use crate::state::trie::Action;
 const TIMER_PRECISION: i64 = 1_000;
 
 impl Explorer {
-    /// Tests workers that never exit with `episodes`. Some processes must be [live](crate::ProcessSpec::live). A
-    /// process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs. A violation comes with the
-    /// episodes that repeat it. See [`Episodes::run`] for the verdict.
+    /// Tests workers that never exit with the episodes that `run` performs. Some processes must be
+    /// [live](crate::ProcessSpec::live). A process that calls [`await_job`](crate::runtime::SimHost::await_job) adds the jobs.
     ///
     /// # Errors
     /// See [`run`](Self::run).
     #[doc(hidden)]
-    pub fn live(
-        self,
-        mut episodes: Episodes<'_>,
-    ) -> Result<(Exploration, Option<SavedEpisodes>), ExploreError> {
-        let mut epilogue = None;
-        let mut found = self.run_limited(|exploration, limits| {
-            let (found, last) =
-                episodes.run(&mut Simulator::new(exploration), limits.depth as usize)?;
-            epilogue = Some(last);
-            Ok(found)
-        })?;
-        let saved = epilogue.and_then(|epilogue| epilogue.apply(&mut found));
-        Ok((found, saved))
+    pub fn episodes(self, run: &mut RunEpisodes<'_>) -> Result<Exploration, ExploreError> {
+        self.run_limited(|exploration, limits| {
+            Ok(run(
+                &mut Simulator::new(exploration),
+                limits.depth as usize,
+            )?)
+        })
     }
 }
 

@@ -2,33 +2,48 @@
 //!
 //! A testbed knows nothing of plans. It lists the steps that its processes can take, takes the one that the runner
 //! chooses, and reports its [`Effects`]. There is one testbed for the simulated servers, in the crate
-//! `rowlock-explorer`, and one for real servers and SQLite files, in `rowlock-real`.
+//! `rowlock-explorer`, and one for real servers and SQLite files, in `rowlock-real`. The episodes themselves are in
+//! `rowlock-episodes`, which neither of those depends on.
 //!
 //! A process is given by its index in [`Testbed::processes`]. A connection is given by a number that is unique among
 //! the open connections of all processes. Times are in microseconds since 1970, on the one virtual clock that the
 //! database and all programs share.
+
+pub mod programs;
+pub mod sampler;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::{Disruption, Release};
+use rowlock_model::episodes::LiveCounts;
 use rowlock_model::fault::RowRun;
 use rowlock_model::leftover::Leftover;
-use rowlock_model::live::LiveCounts;
 use rowlock_model::note::Note;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::scope::Scope;
 use rowlock_model::sql_text::Verb;
-use rowlock_model::verdict::{Bounds, Counts, Unsupported, Violation};
+use rowlock_model::verdict::{Bounds, Counts, Exploration, Unsupported, Violation};
 use rowlock_model::{DbError, Dialect, Property, QueryResult, Row, story};
 use serde::{Deserialize, Serialize};
 
-use crate::time::MILLISECOND;
-
 /// How much later the clock begins in each run of a series than in the one before, in microseconds. A different time
 /// gives the programs different random seeds, and tells the steps of one run from those of another.
-pub const START_OFFSET: i64 = 100 * MILLISECOND;
+pub const START_OFFSET: i64 = 100_000;
+
+/// Identifies a series of episodes, and so the random numbers that its programs get.
+#[derive(Clone, Copy, Debug)]
+pub struct SeriesId {
+    /// The seed of the check.
+    pub seed: u64,
+    /// The number that distinguishes the series from the others of the same check.
+    pub number: u32,
+}
+
+/// A function that runs episodes on a testbed in which no process has taken a step, and returns their result. One episode
+/// takes at most as many steps as its second argument says.
+pub type RunEpisodes<'a> = dyn FnMut(&mut dyn Testbed, usize) -> Result<Exploration, Error> + 'a;
 
 /// A reason for which no further episode can run.
 #[derive(Debug, thiserror::Error)]

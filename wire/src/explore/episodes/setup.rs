@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use rowlock_engine::database::{BoxedEngine, Progress};
 use rowlock_engine::protocol::{ClientReply, Protocol};
-use rowlock_episodes::programs::Transaction;
-use rowlock_episodes::programs::{Producer, READING_MICROS};
 use rowlock_model::ErrorClass;
 use rowlock_model::program::{START_FRACTION, Supervision};
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_program::{Exit, Files, Program};
+use rowlock_testbed::programs::Transaction;
+use rowlock_testbed::programs::{Producer, READING_MICROS};
 
 use super::commits;
 use crate::explore::clock::real_time_micros;
