@@ -308,7 +308,7 @@ impl RowRun {
 }
 
 /// The subject of a note in a [row](FaultRow). Most notes describe a reaction to the fault that
-/// violates no property, but that the author of a worker may not expect. The last eight say why the
+/// violates no property, but that the author of a worker may not expect. The last nine say why the
 /// result of the row is weaker, or [unknown](FaultRow::is_unknown).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -340,8 +340,7 @@ pub enum RowNote {
     /// An episode with the fault has reached the limit on its steps.
     EndlessEpisode,
     /// A job was unfinished after a simulated day, and the budget was spent before there was evidence of its
-    /// loss. The [run](FaultRow::run) of the row has its story. In the row without a fault, the job may instead have
-    /// been lost after late timers, without evidence that it is also lost with timers on time. The row then has no run.
+    /// loss. The [run](FaultRow::run) of the row has its story.
     SuspectedLoss,
     /// No commit has followed the handler of a job, and the budget was too small to show that no worker takes
     /// the job again. That leaves the row without a fault unknown. In another row, a repetition would be excused.
@@ -355,6 +354,8 @@ pub enum RowNote {
     /// The check has moved to a real server, which cannot interrupt a statement, and two workers could race inside
     /// the statement that claims a job. That leaves the row without a fault unknown.
     InnerRace,
+    /// A result appeared only in a run that had skipped time, and no run with exact timers has decided it.
+    Unwitnessed,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -407,7 +408,8 @@ impl FaultRow {
             | RowNote::IgnoredFailure
             | RowNote::BlockedQueue
             | RowNote::SharedFailure
-            | RowNote::InnerRace => true,
+            | RowNote::InnerRace
+            | RowNote::Unwitnessed => true,
             RowNote::UnacknowledgedJob => self.fault.is_none(),
             _ => false,
         };

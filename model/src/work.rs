@@ -11,6 +11,9 @@
 //! Code that gives a program an input, starts a program or makes transitions must call `charge`.
 //! Each stage of a check holds an `Allowance` with its share of the budget, and a search that stops
 //! because its allowance is exhausted returns a `Leftover`.
+//!
+//! To follow every poll of a worker for an hour can take far more steps than the rest of its check. Such steps are
+//! drawn from a *reserve*, whose limit the episodes watch themselves, so that they take nothing from the other runs.
 
 use std::cell::Cell;
 use std::fmt;
@@ -24,6 +27,8 @@ thread_local! {
     static SPENT: Cell<u64> = const { Cell::new(0) };
     /// The value of `SPENT` at which the current allowance is used up.
     static LIMIT: Cell<u64> = const { Cell::new(u64::MAX) };
+    static RESERVE_SPENT: Cell<u64> = const { Cell::new(0) };
+    static DRAWS_ON_RESERVE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The amount of work that a check of programs may do.
@@ -90,14 +95,36 @@ pub struct StageCost {
     pub rounds: u64,
     /// The number of times that its episodes have started a program, which is 0 for a search.
     pub starts: u64,
+    /// The number of steps that it has drawn from the [reserve](self), in addition to `steps`.
+    #[serde(default)]
+    pub reserve_steps: u64,
 }
 
 /// Adds `steps` to the work that this thread has done.
 pub fn charge(steps: u64) {
-    SPENT.set(spent() + steps);
+    if DRAWS_ON_RESERVE.get() {
+        RESERVE_SPENT.set(reserve_spent() + steps);
+    } else {
+        SPENT.set(spent() + steps);
+    }
 }
 
-/// Returns the number of steps that this thread has been charged since it started.
+/// Chooses whether the work that follows is drawn from the [reserve](self). No allowance counts such work.
+pub fn draw_on_reserve(is_drawing: bool) {
+    DRAWS_ON_RESERVE.set(is_drawing);
+}
+
+/// Returns the number of steps that this thread has drawn from the reserve since it started.
+pub fn reserve_spent() -> u64 {
+    RESERVE_SPENT.get()
+}
+
+/// Returns the number of all steps of this thread, including those from the reserve.
+pub fn done() -> u64 {
+    spent() + reserve_spent()
+}
+
+/// Returns the number of steps that this thread has been charged since it started, without the reserve.
 pub fn spent() -> u64 {
     SPENT.get()
 }
@@ -165,6 +192,16 @@ mod tests {
         assert!(is_exhausted());
         drop(extra);
         assert_eq!(left(), 6);
+    }
+
+    #[test]
+    fn no_allowance_counts_the_reserve() {
+        let _all = Allowance::part(10);
+        draw_on_reserve(true);
+        charge(50);
+        draw_on_reserve(false);
+        charge(4);
+        assert_eq!((left(), reserve_spent(), done()), (6, 50, 54));
     }
 
     #[test]

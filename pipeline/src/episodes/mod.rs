@@ -327,6 +327,7 @@ impl<'a> Episodes<'a> {
                 .and_then(|it| it.live.as_ref())
                 .map_or(0, |live| live.rounds),
             starts: counts.map_or(0, |counts| counts.program_runs),
+            reserve_steps: 0,
         });
         if let Some(path) = &self.options.write_histories {
             histories::append(path, &mut finished);

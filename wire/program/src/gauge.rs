@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rowlock_model::work;
 
 thread_local! {
-    /// The gauge that counts now, and the value of [`work::spent`] when it was last updated.
+    /// The gauge that counts now, and the value of [`work::done`] when it was last updated.
     static CURRENT: RefCell<(Gauge, u64)> = RefCell::default();
 }
 
@@ -43,14 +43,14 @@ impl Drop for Attachment {
 
 fn switch_to(gauge: &Gauge) -> Gauge {
     publish();
-    CURRENT.replace((gauge.clone(), work::spent())).0
+    CURRENT.replace((gauge.clone(), work::done())).0
 }
 
 /// Brings the gauge of this thread up to date.
 pub fn publish() {
     CURRENT.with_borrow_mut(|(gauge, published)| {
-        gauge.0.fetch_add(work::spent() - *published, Relaxed);
-        *published = work::spent();
+        gauge.0.fetch_add(work::done() - *published, Relaxed);
+        *published = work::done();
     });
 }
 
