@@ -631,7 +631,7 @@ pub(super) fn tables_in_from(query: &Query, views: &[(CteId, TableId)]) -> Vec<T
 }
 
 /// Returns whether the server can merge a view or a derived table with this `query` into the enclosing one.
-fn can_be_merged(query: &Query) -> bool {
+pub(super) fn can_be_merged(query: &Query) -> bool {
     let Body::Select(select) = &query.body else {
         return false;
     };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect};
 
 use super::expr::coerce_hex_literal;
-use super::from::tables_in_from;
+use super::from::{can_be_merged, tables_in_from};
 use super::names::Level;
 use super::{Binder, BoundStatement, Clause, conditions, eliminate};
 use crate::catalog::Table;
@@ -14,7 +14,7 @@ use crate::errors;
 use crate::parse::ast::{self, Ident, Node, NodeKind, SelectItem, TableRef};
 use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::Expr;
-use crate::plan::query::{Cte, OutputColumn, RangeKind, SortBy, SortKey, Source};
+use crate::plan::query::{Cte, CteBody, OutputColumn, RangeKind, SortBy, SortKey, Source};
 use crate::plan::{Assignment, Delete, PlanKind, TableUse, Update, walk};
 
 /// The column that a name in an `INSERT` column list or a `SET` list refers to.
@@ -234,8 +234,10 @@ impl Binder<'_> {
         self.reject_target_subqueries(&exprs, &sort, &targets)?;
         let used = referenced_columns(&exprs);
         let source = self.write_source(from, filter, &targets, &used)?;
+        let values = set.iter().map(|a| &a.value);
         let bound = Update {
             with: Vec::new(),
+            targets_read_elsewhere: self.targets_read_elsewhere(&source, values, &targets),
             source,
             targets,
             set,
@@ -282,6 +284,7 @@ impl Binder<'_> {
         let source = self.write_source(from, filter, &targets, &used)?;
         let bound = Delete {
             with: Vec::new(),
+            targets_read_elsewhere: self.targets_read_elsewhere(&source, [], &targets),
             source,
             targets,
             ignore: delete.ignore,
@@ -367,6 +370,52 @@ impl Binder<'_> {
             }
         }
         Ok(source)
+    }
+
+    /// Computes [`Update::targets_read_elsewhere`]. `values` are those of the assignments.
+    fn targets_read_elsewhere<'v>(
+        &self,
+        source: &Source,
+        values: impl IntoIterator<Item = &'v Expr>,
+        targets: &[usize],
+    ) -> Vec<usize> {
+        if source.range.len() == 1 {
+            return Vec::new();
+        }
+        let tables_in = |query| tables_in_from(query, &self.merged_views);
+        let mut read = Vec::new();
+        for entry in &source.range {
+            match &entry.kind {
+                RangeKind::Table(table) => read.push(table.id),
+                RangeKind::Subquery(query) => read.extend(tables_in(query)),
+                // MariaDB materializes every derived table that reads a target.
+                RangeKind::Cte(id) if self.dialect == Dialect::MySql => {
+                    let cte = self.cte_scopes.iter().flatten().find(|it| it.id == *id);
+                    if let Some(CteBody::Query(query)) = cte.map(|it| &it.body)
+                        && can_be_merged(query)
+                    {
+                        read.extend(tables_in(query));
+                    }
+                }
+                _ => {}
+            }
+        }
+        let mut visit = |inner: &mut Expr, _: u32| {
+            if let Expr::Subquery(plan) | Expr::Exists(plan) | Expr::Quantified { plan, .. } = inner
+            {
+                read.extend(tables_in_from(&plan.query, &self.merged_views));
+            }
+            true
+        };
+        walk::source(&mut source.clone(), 0, &mut visit);
+        for value in values {
+            walk::expr(&mut value.clone(), 0, &mut visit);
+        }
+        let is_read_twice = |target: &usize| {
+            matches!(&source.range[*target].kind, RangeKind::Table(table)
+                if read.iter().filter(|id| **id == table.id).count() > 1)
+        };
+        targets.iter().copied().filter(is_read_twice).collect()
     }
 
     /// Rejects a subquery that reads the table being modified, as MySQL does.

@@ -7,6 +7,7 @@ pub mod assign;
 pub mod eval;
 mod filesort;
 mod group;
+mod immediate;
 mod insert;
 mod join;
 mod scan_predicate;

@@ -9,7 +9,7 @@ use rowlock_model::{DbError, Dialect, Value};
 use rustc_hash::FxHashSet;
 
 use super::insert::implicit_default;
-use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
+use super::join::{CurrentRows, ReadRequest, Sink, set_current_row, to_tuple};
 use super::select::compare_key;
 use super::{Executor, Outcome, filesort};
 use crate::catalog::{ConflictAction, Table, split_name, unqualified};
@@ -385,16 +385,29 @@ impl<'e, S: Storage> Executor<'e, S> {
             self.read_context.in_write = false;
             return Ok(outcome);
         }
-        let found = self.collect_rows(&request, &choice, sort, limit)?;
-        self.read_context.in_write = false;
+        let immediate = self.immediately_updated(update, &choice);
         let mut done = FxHashSet::default();
+        let found =
+            self.collect_rows(&request, &choice, sort, limit, &mut |executor, current| {
+                if let Some(target) = immediate
+                    && let Some(row) = &current.stored[target]
+                    && done.insert((target, row.id.clone()))
+                {
+                    executor.update_row(update, target, &mut current.clone(), &mut outcome)?;
+                    executor.read_context.in_write = true;
+                }
+                Ok(true)
+            })?;
+        self.read_context.in_write = false;
         for mut current in found {
             for target in &update.targets {
                 let Some(row) = current.stored[*target].clone() else {
                     continue;
                 };
                 interrupt::check()?;
-                if !done.insert((*target, row.id.clone())) {
+                let is_pending = done.insert((*target, row.id.clone()));
+                // The assignments to later targets see the new values of a row that was updated during the join.
+                if !is_pending && immediate != Some(*target) {
                     continue;
                 }
                 let table = Arc::clone(stored_table(&update.source.range[*target].kind));
@@ -402,7 +415,9 @@ impl<'e, S: Storage> Executor<'e, S> {
                     continue;
                 };
                 set_current_row(&mut current, *target, newest);
-                self.update_row(update, *target, &mut current, &mut outcome)?;
+                if is_pending {
+                    self.update_row(update, *target, &mut current, &mut outcome)?;
+                }
             }
         }
         Ok(outcome)
@@ -501,10 +516,17 @@ impl<'e, S: Storage> Executor<'e, S> {
             self.read_context.in_write = false;
             return Ok(outcome);
         }
-        let found = self.collect_rows(&request, &choice, sort, limit)?;
+        let immediate = self.immediately_deleted(delete, &choice);
+        let found =
+            self.collect_rows(&request, &choice, sort, limit, &mut |executor, current| {
+                for target in &immediate {
+                    executor.delete_row(delete, *target, current, &mut outcome)?;
+                }
+                Ok(true)
+            })?;
         self.read_context.in_write = false;
         for mut current in found {
-            for target in &delete.targets {
+            for target in delete.targets.iter().filter(|it| !immediate.contains(it)) {
                 self.delete_row(delete, *target, &mut current, &mut outcome)?;
             }
         }
@@ -566,13 +588,14 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    /// Collects up to `limit` rows of a source, in sort order, before any of them is modified.
-    pub(super) fn collect_rows(
+    /// Collects up to `limit` rows of a source, in sort order. `on_found` is called for each as the join finds it.
+    fn collect_rows(
         &mut self,
         request: &ReadRequest<'_>,
         choice: &crate::exec::storage::AccessPlan,
         sort: &[SortKey],
         limit: Option<u64>,
+        on_found: &mut Sink<'_, 'e, S>,
     ) -> Result<Vec<CurrentRows<S::RowId>>, Stop> {
         let by_position = limit.is_some() && self.storage.breaks_write_ties_by_position();
         let mut rows: Vec<CollectedRow<S::RowId>> = Vec::new();
@@ -600,7 +623,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                 position,
                 current: current.clone(),
             });
-            Ok(stop_at.is_none_or(|stop| (rows.len() as u64) < stop))
+            Ok(on_found(executor, current)?
+                && stop_at.is_none_or(|stop| (rows.len() as u64) < stop))
         })?;
         if !sort.is_empty() {
             let by_key = |a: &usize, b: &usize| {
@@ -641,7 +665,7 @@ pub(super) struct RowUpdate<'p> {
     pub(super) row_number: usize,
 }
 
-fn stored_table(kind: &RangeKind) -> &Arc<Table> {
+pub(super) fn stored_table(kind: &RangeKind) -> &Arc<Table> {
     match kind {
         RangeKind::Table(table) => table,
         _ => panic!("only stored tables can be modified"),

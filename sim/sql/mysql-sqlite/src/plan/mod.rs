@@ -154,6 +154,9 @@ pub struct Update {
     pub source: Source,
     /// The entries that are modified, without duplicates.
     pub targets: Vec<usize>,
+    /// Those of the targets of a join whose tables the statement also reads in another place, other than through a
+    /// materialized derived table.
+    pub targets_read_elsewhere: Vec<usize>,
     /// The assignments.
     pub set: Vec<Assignment>,
     /// `IGNORE` or `OR ..`.
@@ -169,24 +172,28 @@ pub struct Update {
 impl Update {
     /// Returns whether a value reads a column that an earlier assignment sets.
     pub fn reads_assigned_column(&self) -> bool {
+        let mut assignments = self.set.iter().enumerate().skip(1);
+        assignments.any(|(at, assignment)| assignment.reads_column_of(&self.set[..at]))
+    }
+}
+
+impl Assignment {
+    /// Returns whether the value reads a column that one of `assignments` sets.
+    pub(crate) fn reads_column_of(&self, assignments: &[Assignment]) -> bool {
         let mut found = false;
-        for (at, assignment) in self.set.iter().enumerate().skip(1) {
-            walk::expr(&mut assignment.value.clone(), 0, &mut |inner, depth| {
-                if let Expr::Column {
-                    level,
-                    entry,
-                    column,
-                } = *inner
-                    && level == depth
-                {
-                    let read = (entry as usize, Some(column as usize));
-                    found |= self.set[..at]
-                        .iter()
-                        .any(|set| (set.entry, set.column) == read);
-                }
-                true
-            });
-        }
+        walk::expr(&mut self.value.clone(), 0, &mut |inner, depth| {
+            if let Expr::Column {
+                level,
+                entry,
+                column,
+            } = *inner
+                && level == depth
+            {
+                let read = (entry as usize, Some(column as usize));
+                found |= assignments.iter().any(|it| (it.entry, it.column) == read);
+            }
+            true
+        });
         found
     }
 }
@@ -200,6 +207,8 @@ pub struct Delete {
     pub source: Source,
     /// The entries whose rows are deleted.
     pub targets: Vec<usize>,
+    /// See [`Update::targets_read_elsewhere`].
+    pub targets_read_elsewhere: Vec<usize>,
     /// `IGNORE`.
     pub ignore: bool,
     /// `ORDER BY`.
