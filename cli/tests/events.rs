@@ -21,6 +21,7 @@ fn a_forbidden_event_that_is_joined_to_another_does_not_pass() {
         "echo 'job 3 lostdone' | tr -d '\\n' >&3",
         "echo job a startedjob a lost >&3",
         "echo startedjob 3 lost >&3",
+        "echo started job 3 lost >&3",
     ] {
         assert_check(
             writes,
@@ -43,19 +44,24 @@ fn a_line_of_one_write_is_doubted_only_if_the_result_depends_on_it() {
 }
 
 #[test]
-fn a_program_that_omits_a_line_break_can_join_events_in_any_line() {
+fn a_line_that_matches_a_pattern_is_one_event_unless_it_is_a_series_of_matches() {
+    let line = "echo sent 3done >&3";
+    assert_check(line, &["--at-most-once=sent *"], 0, "  holds");
+    let both = ["--at-most-once=sent *", "--at-least-once=done"];
+    let line = "echo done >&3 && echo sent 3 >&3 && echo sent 3done >&3";
+    assert_check(line, &both, 3, "several events");
+    let wider = ["--never-reports=job * lost", "--at-most-once=no job * lost"];
+    assert_check("echo no job was lost >&3", &wider, 0, "  holds");
+}
+
+#[test]
+fn a_program_that_omits_a_line_break_can_join_events_in_a_line_that_matches() {
     let query = shell_command("SELECT 2");
-    for (property, line) in [
-        ("--never-reports=job * lost", "echo started job 3 lost >&3"),
-        (
-            "--at-most-once=sent *",
-            "printf 'sent 3' >&3 && echo done >&3",
-        ),
-    ] {
-        let with_break = format!("echo started >&3 && ({query}) && {line}");
-        assert_check(&with_break, &[property], 0, "  holds");
-        let without_break = format!("printf 'started ' >&3 && ({query}) && {line}");
-        let advice = "end each event with a line break";
-        assert_check(&without_break, &[property], 3, advice);
-    }
+    let line = "printf 'sent 3' >&3 && echo done >&3";
+    let property = ["--at-most-once=sent *"];
+    let with_break = format!("echo started >&3 && ({query}) && {line}");
+    assert_check(&with_break, &property, 0, "  holds");
+    let without_break = format!("printf 'started ' >&3 && ({query}) && {line}");
+    let advice = "end each event with a line break";
+    assert_check(&without_break, &property, 3, advice);
 }

@@ -100,8 +100,7 @@ pub(crate) fn reject_misread_lines(case: &Case, attempt: &mut Attempt) -> bool {
     let violation = found.verdict.violation();
     let lacks_event = violation.is_some_and(|it| needs_absence(case, &it.property));
     let misread = misread_line(&patterns, &matches.other_lines, &unclear);
-    let reported = &found.counts.reported;
-    let ambiguous = || ambiguous_line(case, reported, lacks_event, omits_breaks(&unclear));
+    let ambiguous = || ambiguous_line(case, &found.counts.reported, lacks_event);
     let Some(leftover) = misread.or_else(ambiguous) else {
         return false;
     };
@@ -275,8 +274,7 @@ fn misread_line(
         let line = lines.iter().find(|line| expression.is_match(line))?;
         Some(shown(line))
     };
-    let any = Vec::from_iter(patterns.iter().copied().map(expression_of)).join("|");
-    let reason = match find(&format!(r"^(?:{any})(?:\s*(?:{any}))+$")) {
+    let reason = match find(&several_events(&patterns)) {
         Some(line) => Some(format!(
             "the line `{line}` consists of several events, so no property saw them"
         )),
@@ -304,12 +302,12 @@ fn misread_line(
 /// Returns a leftover for the first line that may contain an event on whose absence the result depends. A pass
 /// depends on that if the property limits its events, and so does a violation that `lacks_event`.
 ///
-/// The writes cannot settle this, because a program's buffer can join two events in one write.
+/// The writes cannot settle this, because a program's buffer can join two events in one write. Neither can the spaces,
+/// because an event can end with one.
 fn ambiguous_line(
     case: &Case,
     reported: &BTreeSet<Reported>,
     lacks_event: bool,
-    omits_breaks: bool,
 ) -> Option<Leftover> {
     let all = Vec::from_iter(patterns(case).map(|(_, pattern)| pattern));
     patterns(case).find_map(|(at, pattern)| {
@@ -318,48 +316,45 @@ fn ambiguous_line(
         if !is_limited && !lacks_event {
             return None;
         }
-        let may_hide = hiding_test(pattern, &all, omits_breaks)?;
+        let may_hide = hiding_test(pattern, &all)?;
         // The property can know the line as the event that ends its critical section.
-        let is_seen = |report| properties_of(case, &report).iter().any(|(it, _)| *it == at);
+        let is_seen = |line: &str| {
+            let seen = properties_of(case, &Report::Line(line.into()));
+            seen.iter().any(|(it, _)| *it == at)
+        };
         let line = reported.iter().find_map(|event| match event {
-            Reported::Line(line) if may_hide(line) && !is_seen(Report::Line(line.clone())) => {
-                Some(shown(line))
-            }
+            Reported::Line(line) if may_hide(line, is_seen(line)) => Some(shown(line)),
             _ => None,
         })?;
         let reason = format!(
             "the line `{line}` may consist of several events, one of which matches `{pattern}`"
         );
-        let advice = "end each event with a line break; if that line is one event, reword it so \
-                      that no part of it matches the pattern";
+        let advice = "end each event with a line break; if that line is one event, reword it, or \
+                      change the pattern so that it matches either the whole line or no part of it";
         Some(Leftover::new(LeftoverKind::Uncontrolled, &reason).hint(advice))
     })
 }
 
-/// Returns a test of whether `pattern` matches only a part of a line. A part that spaces separate from the rest counts
-/// only if the program [`omits_breaks`]. A line is one event if another of the `patterns` describes it with that part,
-/// as `unlocked *` does for `locked *`.
-fn hiding_test(
-    pattern: &str,
-    patterns: &[&str],
-    omits_breaks: bool,
-) -> Option<impl Fn(&str) -> bool> {
+/// Returns a test of whether a line may be several events, one of which matches `pattern`. That holds for any line of
+/// which it matches a part, unless the user has defined the line as one event. A line is so defined if it matches one
+/// of all `patterns` as a whole, or if the second argument of the test says so, but never if it is a series of matches.
+fn hiding_test(pattern: &str, patterns: &[&str]) -> Option<impl Fn(&str, bool) -> bool> {
     if !has_literal(pattern) {
         return None;
     }
-    let edge = if omits_breaks { "." } else { r"\S" };
-    let part = Regex::new(&format!(
-        "(?:^|{edge}){}(?:{edge}|$)",
-        expression_of(pattern)
-    ))
-    .ok()?;
-    let example = |pattern: &str| pattern.replace(JOB_PLACEHOLDER, "00").replace('*', "**");
-    let described = patterns.iter().filter(|it| part.is_match(&example(it)));
-    let whole = described
-        .chain([&pattern])
-        .map(|it| format!("^{}$", expression_of(it)));
-    let whole = RegexSet::new(whole).ok()?;
-    Some(move |line: &str| part.is_match(line) && !whole.is_match(line))
+    let patterns = Vec::from_iter(patterns.iter().copied().filter(|it| has_literal(it)));
+    let part = Regex::new(&expression_of(pattern)).ok()?;
+    let whole = RegexSet::new(patterns.iter().map(|it| format!("^{}$", expression_of(it)))).ok()?;
+    let several = Regex::new(&several_events(&patterns)).ok()?;
+    Some(move |line: &str, is_known: bool| {
+        part.is_match(line) && (several.is_match(line) || !(whole.is_match(line) || is_known))
+    })
+}
+
+/// Returns the regular expression for a line that consists of two or more events which match the `patterns`.
+fn several_events(patterns: &[&str]) -> String {
+    let any = Vec::from_iter(patterns.iter().copied().map(expression_of)).join("|");
+    format!(r"^(?:{any})(?:\s*(?:{any}))+$")
 }
 
 /// Returns whether a pattern has more than wildcards, which would fit the parts of any line.
@@ -484,8 +479,14 @@ mod tests {
     }
 
     #[test]
-    fn a_match_that_touches_the_rest_of_its_line_may_be_an_event() {
-        let others = ["started *", "unlocked *", "sent {n} twice"];
+    fn a_match_within_a_line_may_be_an_event_unless_a_pattern_describes_that_line() {
+        let others = [
+            "started *",
+            "unlocked *",
+            "sent {n} twice",
+            "done",
+            "* * * *",
+        ];
         for (pattern, line, expected) in [
             ("job * lost", "job a startedjob a lost", true),
             ("job * lost", "started.job 3 lost", true),
@@ -496,13 +497,17 @@ mod tests {
             ("oversold", "started 3oversold", true),
             ("job * lost", "job 3 lost", false),
             ("job * lost", "job 3 started", false),
-            ("job {n} handled", "job 3 handled by worker 2", false),
-            ("error", "there is no error", false),
+            ("job * lost", "started job 3 lost", true),
+            ("job {n} handled", "job 3 handled by worker 2", true),
+            ("error", "there is no error", true),
+            ("error", "started error", false),
+            ("sent *", "sent 3done", true),
+            ("sent *", "sent 3rd", false),
             ("locked *", "unlocked 3", false),
             ("sent {n}", "sent 12 twice", false),
         ] {
-            let may_hide = hiding_test(pattern, &others, false).unwrap();
-            assert_eq!(may_hide(line), expected, "{line}");
+            let may_hide = hiding_test(pattern, &[&others[..], &[pattern]].concat()).unwrap();
+            assert_eq!(may_hide(line, false), expected, "{line}");
         }
     }
 
