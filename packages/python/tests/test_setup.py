@@ -31,3 +31,16 @@ def test_directories_files_and_text_run_in_their_order(rowlock, tmp_path, monkey
     explorer = rowlock.setup("db").setup("rows.sql").setup("UPDATE counter SET n = 10 * n")
     explorer.process(increment, count=2).never("42", "SELECT n FROM counter WHERE n = 42")
     explorer.assert_violated("42")
+
+
+def test_the_undo_section_of_a_single_file_does_not_run(rowlock, tmp_path):
+    def increment(url):
+        psycopg.connect(url, autocommit=True).execute("UPDATE counter SET n = n + 1")
+
+    migration = tmp_path / "2_start.sql"
+    migration.write_text(
+        "-- migrate:up\nUPDATE counter SET n = 40;\n-- migrate:down\nUPDATE counter SET n = 0;\n"
+    )
+    explorer = rowlock.setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
+    explorer.setup(migration).process(increment, count=2)
+    explorer.never("42", "SELECT n FROM counter WHERE n = 42").assert_violated("42")

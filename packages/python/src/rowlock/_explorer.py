@@ -78,11 +78,11 @@ class Explorer:
         """
         if not isinstance(sql, str) or _is_path(sql):
             path = Path(sql)
-            if path.is_dir():
-                self._setup.append(path.absolute())
-                return self
-            # With a line break, the contents cannot be taken for a path in turn.
-            sql = path.read_text(encoding="utf-8").removesuffix("\n") + "\n"
+            if not path.is_dir():
+                path.open("rb").close()
+            # Only the command knows the encodings of files, and the undo sections of migrations.
+            self._setup.append(path.absolute())
+            return self
         if self._setup and isinstance(self._setup[-1], str):
             sql = f"{self._setup.pop()}\n;\n{sql}"
         self._setup.append(sql)
@@ -418,9 +418,9 @@ class Explorer:
                 command.append("--verbose")
             command += ["--allow-programs", "--caller=python", f"--html={report}"]
             command += [f"--project={self._project}", *identity]
-            # A test could read a directory of migrations by itself, wherever that is.
-            has_directory = any(isinstance(part, Path) for part in self._setup)
-            if has_directory and "--allow-outside-files" not in command:
+            # A test could read the files of its setup by itself, wherever they are.
+            has_path = any(isinstance(part, Path) for part in self._setup)
+            if has_path and "--allow-outside-files" not in command:
                 command.append("--allow-outside-files")
             command += ["--expects=pass"] if expects_pass else []
             command += [f"{option}={value}" for option, value in self._options.items()]
