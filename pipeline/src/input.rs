@@ -383,15 +383,19 @@ pub fn read_setup(
     dialect: Dialect,
 ) -> Result<Option<Setup>, Failure> {
     let mut files = Vec::new();
+    let mut loader = setup::Loader::new(dialect);
     for value in values {
         match setup_sql(value) {
-            None => files.extend(read_setup_files(value, dialect)?),
+            None => files.extend(loader.read(value).map_err(unusable_setup)?),
             Some(name) if value.exists() => {
                 return Err(Failure::Usage(format!(
                     "--setup: `{name}` would be run as SQL; to read that path, write `./{name}`"
                 )));
             }
-            Some(sql) => files.push(Source::new("--setup", sql)),
+            Some(sql) => {
+                loader.note_sql(sql);
+                files.push(Source::new("--setup", sql));
+            }
         }
     }
     files.extend(rows.iter().map(|sql| Source::new("--rows", sql.as_str())));
@@ -417,10 +421,12 @@ pub(crate) fn load_setup(
 
 /// Reads an SQL file or the migrations in a directory.
 pub fn read_setup_files(path: &Path, dialect: Dialect) -> Result<Vec<Source>, Failure> {
-    setup::read(path, dialect).map_err(|error| {
-        let problem = Diagnostic::file(error.path.display().to_string(), error.message);
-        Failure::Files(vec![problem])
-    })
+    setup::read(path, dialect).map_err(unusable_setup)
+}
+
+fn unusable_setup(error: setup::LoadError) -> Failure {
+    let problem = Diagnostic::file(error.path.display().to_string(), error.message);
+    Failure::Files(vec![problem])
 }
 
 /// Describes an error at byte `at` of a setup, in the file that contains it.

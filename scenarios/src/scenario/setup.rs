@@ -9,7 +9,7 @@ use super::Launch;
 use super::external::{command_line, setup_command};
 use super::reader::{Reader, Table};
 use crate::files::Project;
-use crate::setup::{self, Piece, Setup};
+use crate::setup::{self, Loader, Piece, Setup};
 use crate::source::{Source, Text};
 
 /// The maximum size of the setup files of all cases together, in bytes.
@@ -93,6 +93,7 @@ fn steps(
     let source = reader.source.clone();
     let mut steps = Vec::new();
     let mut pieces = Vec::new();
+    let loader = &mut Loader::new(database);
     for mut table in tables {
         let keys = ["sql", "file", "command"].into_iter();
         if keys.filter(|key| table.has(key)).count() != 1 {
@@ -100,8 +101,11 @@ fn steps(
             reader.problem(table.span.clone(), message);
         }
         let sql = table.text_for_database(reader, "sql", database);
-        pieces.extend(sql.map(|sql| Piece::inline(&source, sql)));
-        let files = read_files(&mut table, "file", database, reader).unwrap_or_default();
+        if let Some(sql) = sql {
+            loader.note_sql(sql.text.clone());
+            pieces.push(Piece::inline(&source, sql));
+        }
+        let files = read_files(&mut table, "file", database, loader, reader).unwrap_or_default();
         pieces.extend(
             files
                 .iter()
@@ -119,7 +123,8 @@ fn steps(
 
 /// Reads the files that `setup_file` names, and appends the SQL and the files of `setup`.
 fn script(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Option<Setup> {
-    let files = read_files(table, "setup_file", database, reader)?;
+    let loader = &mut Loader::new(database);
+    let files = read_files(table, "setup_file", database, loader, reader)?;
     let source = reader.source.clone();
     let values = values(table, "setup", database, reader);
     if let ([], [sql]) = (&files[..], &values[..])
@@ -131,8 +136,9 @@ fn script(table: &mut Table<'_>, database: Dialect, reader: &mut Reader) -> Opti
     let mut pieces = Vec::from_iter(files.iter().map(piece));
     for value in values {
         if setup::is_path(&value.text) {
-            pieces.extend(read_paths(vec![value], database, reader)?.iter().map(piece));
+            pieces.extend(read_paths(vec![value], loader, reader)?.iter().map(piece));
         } else {
+            loader.note_sql(value.text.clone());
             pieces.push(Piece::inline(&source, value));
         }
     }
@@ -149,9 +155,10 @@ pub(super) fn read_files(
     table: &mut Table<'_>,
     key: &'static str,
     database: Dialect,
+    loader: &mut Loader,
     reader: &mut Reader,
 ) -> Option<Vec<Source>> {
-    read_paths(values(table, key, database, reader), database, reader)
+    read_paths(values(table, key, database, reader), loader, reader)
 }
 
 /// Reads a key that holds a string, a list of strings, or a string for each database.
@@ -169,7 +176,7 @@ fn values(
 }
 
 /// Reads files and migrations directories of the scenario's project. Returns `None` if they are too large.
-fn read_paths(paths: Vec<Text>, database: Dialect, reader: &mut Reader) -> Option<Vec<Source>> {
+fn read_paths(paths: Vec<Text>, loader: &mut Loader, reader: &mut Reader) -> Option<Vec<Source>> {
     let source = reader.source.clone();
     let base = directory(&source);
     let mut sources = Vec::new();
@@ -181,7 +188,7 @@ fn read_paths(paths: Vec<Text>, database: Dialect, reader: &mut Reader) -> Optio
             reader.problem(path.span, message);
             return None;
         }
-        match setup::read_in(&Project::of(Path::new(&*source.path)), &full, database) {
+        match loader.read_in(&Project::of(Path::new(&*source.path)), &full) {
             Ok(found) => {
                 reader.setup_bytes += found.iter().map(|file| file.text.len()).sum::<usize>();
                 sources.extend(found);

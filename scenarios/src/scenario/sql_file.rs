@@ -10,7 +10,7 @@ use rowlock_model::sql_text::Statement;
 use super::reader::{Reader, Table};
 use super::setup::read_files;
 use super::{Case, Step, StepAction};
-use crate::setup::translate;
+use crate::setup::{Loader, translate};
 use crate::source::{Source, Text};
 
 /// Returns the steps of the files that `sql_file` names, if the process has that key.
@@ -21,7 +21,8 @@ pub(super) fn steps(
 ) -> Option<Vec<Step>> {
     let span = table.has("sql_file").then(|| table.key_span("sql_file"))?;
     let mut steps: Vec<Step> = Vec::new();
-    for file in read_files(table, "sql_file", database, reader).unwrap_or_default() {
+    let loader = &mut Loader::new(database);
+    for file in read_files(table, "sql_file", database, loader, reader).unwrap_or_default() {
         let (translation, ranges) = translate(&file.text, database);
         for problem in &translation.problems {
             let line = file.position(problem.position.unwrap_or(0)).line;

@@ -129,6 +129,13 @@ pub(super) fn is_same_version(a: &Path, b: &Path) -> bool {
     }
 }
 
+/// Returns whether the name of a file says that its tool runs all of it, and keeps any undo script elsewhere.
+pub(super) fn is_forward_only(path: &Path) -> bool {
+    is_nested_migration(path)
+        || Flyway::from_name(stem(path)).is_some()
+        || stem(path).to_ascii_lowercase().ends_with(".up")
+}
+
 /// Returns the words and numbers of a name or a comment, in lowercase.
 pub(super) fn name_words(name: &str) -> Vec<String> {
     let words = name.split(|c: char| !c.is_alphanumeric());

@@ -6,6 +6,7 @@ mod migrations;
 mod size;
 mod undo;
 
+use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -100,53 +101,83 @@ pub fn is_path(value: &str) -> bool {
     is_one_line && (starts_as_path || is_name && !value.contains(';'))
 }
 
-/// Reads an SQL file that the user has named, or the migrations in such a directory in the order in
-/// which they are applied. A migration's section that reverts it is omitted.
+/// Reads a path that is the only part of its setup, as [`Loader::read`] does.
 ///
 /// # Errors
-/// Fails if a file cannot be read or is not text, or if a directory has no migrations, has one
-/// that is not written in SQL, or does not determine their order. Also fails if a migration seems to revert itself.
+/// Fails if that method does.
 pub fn read(path: &Path, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
-    if path.is_dir() {
-        return read_in(&Project::of(path), path, dialect);
-    }
-    single(
-        script(path, files::read_named(path, FileKind::Sql))?,
-        dialect,
-    )
+    Loader::new(dialect).read(path)
 }
 
-/// Like [`read`], for a path that an input of `project` names.
-pub(crate) fn read_in(
-    project: &Project,
-    path: &Path,
-    dialect: Dialect,
-) -> Result<Vec<Source>, LoadError> {
-    let read = |file: &Path| script(file, project.read(file, FileKind::Sql));
-    if !path.is_dir() {
-        return single(read(path)?, dialect);
+/// Reads the parts of one setup in their order, since a migration can revert to what an earlier part has defined.
+pub struct Loader(undo::Checker);
+
+impl fmt::Debug for Loader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Loader").finish_non_exhaustive()
     }
-    let found = migrations::in_order(project, path)?;
-    let files = found.files.iter().map(|file| read(file));
-    let mut files = files.collect::<Result<Vec<Source>, LoadError>>()?;
-    let is_same_version = |a: &Source, b: &Source| {
-        migrations::is_same_version(Path::new(&*a.path), Path::new(&*b.path))
-    };
-    undo::check(files.chunk_by(is_same_version), dialect)?;
-    if let Some(first) = files.first_mut() {
-        first.skipped_files = found.skipped.map(Into::into);
-    }
-    Ok(files)
 }
 
-/// Accepts a file that the user has named. Unless it has a version, as a migration does, it may drop any
-/// of its objects, for example a trigger that the simulator lacks.
-fn single(file: Source, dialect: Dialect) -> Result<Vec<Source>, LoadError> {
-    let files = vec![file];
-    if migrations::version_of(Path::new(&*files[0].path)).is_some() {
-        undo::check([&files[..]], dialect)?;
+impl Loader {
+    /// Creates a loader for a setup that has no parts yet.
+    pub fn new(dialect: Dialect) -> Loader {
+        Loader(undo::Checker::new(dialect))
     }
-    Ok(files)
+
+    /// Reads an SQL file that the user has named, or the migrations in such a directory in the order in
+    /// which they are applied. A migration's section that reverts it is omitted.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or is not text, or if a directory has no migrations, has one
+    /// that is not written in SQL, or does not determine their order. Also fails if a migration seems to revert itself.
+    pub fn read(&mut self, path: &Path) -> Result<Vec<Source>, LoadError> {
+        if path.is_dir() {
+            return self.read_in(&Project::of(path), path);
+        }
+        self.single(script(path, files::read_named(path, FileKind::Sql))?)
+    }
+
+    /// Records a part that is given as SQL.
+    pub fn note_sql(&mut self, sql: impl Into<Arc<str>>) {
+        self.0.accept(Source::new("the setup", sql));
+    }
+
+    /// Like [`read`](Self::read), for a path that an input of `project` names.
+    pub(crate) fn read_in(
+        &mut self,
+        project: &Project,
+        path: &Path,
+    ) -> Result<Vec<Source>, LoadError> {
+        let read = |file: &Path| script(file, project.read(file, FileKind::Sql));
+        if !path.is_dir() {
+            return self.single(read(path)?);
+        }
+        let found = migrations::in_order(project, path)?;
+        let files = found.files.iter().map(|file| read(file));
+        let mut files = files.collect::<Result<Vec<Source>, LoadError>>()?;
+        let is_same_version = |a: &Source, b: &Source| {
+            migrations::is_same_version(Path::new(&*a.path), Path::new(&*b.path))
+        };
+        for version in files.chunk_by(is_same_version) {
+            self.0.check(version)?;
+        }
+        if let Some(first) = files.first_mut() {
+            first.skipped_files = found.skipped.map(Into::into);
+        }
+        Ok(files)
+    }
+
+    /// Accepts a file that the user has named. Unless it has a version, as a migration does, it may drop any
+    /// of its objects, for example a trigger that the simulator lacks.
+    fn single(&mut self, file: Source) -> Result<Vec<Source>, LoadError> {
+        let files = vec![file];
+        if migrations::version_of(Path::new(&*files[0].path)).is_some() {
+            self.0.check(&files)?;
+        } else {
+            self.0.accept(files[0].clone());
+        }
+        Ok(files)
+    }
 }
 
 fn script(file: &Path, text: std::io::Result<String>) -> Result<Source, LoadError> {

@@ -1,7 +1,8 @@
 //! The changes that a statement makes, and the ways in which a later change can take one back.
 
 use super::columns::Column;
-use super::rows::{Condition, Row};
+use super::reader::facts::Description;
+use super::rows::{Calculation, Condition, Row};
 
 /// The kind of an object. A string is the keyword of its type.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,6 +82,8 @@ pub(super) struct Definition {
     pub(super) may_stand_in: bool,
     /// Whether it is a table with one column and a `CHECK`, with which a migration can assert something about a query.
     pub(super) is_assertion: bool,
+    /// The object, and then the parts that are defined with it.
+    pub(super) descriptions: Vec<Description>,
 }
 
 #[derive(Clone)]
@@ -101,14 +104,16 @@ pub(super) enum Action {
         from: String,
         to: String,
     },
-    /// Adds rows to a table. Holds the last of them, if the statement lists them.
-    Insert(Option<Row>),
+    /// Adds rows to a table. Holds them if the statement lists them.
+    Insert(Vec<Row>),
     Delete(Condition),
     /// Assigns a constant to a column. Both parts are given as their words.
     Assign {
         value: Vec<String>,
         condition: Vec<String>,
     },
+    /// Applies an arithmetic operation to a column.
+    Calculate(Calculation),
     /// A change that is not understood any further.
     Other,
 }
@@ -184,7 +189,8 @@ impl Change {
                 true
             }
             (Rename { from, .. }, Rename { to, .. }) => from == to,
-            (Insert(row), Delete(condition)) => condition.selects(row.as_ref()),
+            // An undo script deletes all rows, so one of them suffices.
+            (Insert(rows), Delete(condition)) => condition.selects(rows.last()),
             (
                 Assign { value, condition },
                 Assign {

@@ -8,10 +8,16 @@
 //! They count only after a heading such as `-- Down`. Not every way to revert a change of the schema can be
 //! recognized, so after a heading it suffices that a statement may do so.
 //!
-//! The module `reader` finds the [changes](change) of a statement, and `version` compares them with earlier ones.
+//! Any other comment may be the marker of an unknown tool. It counts if the file as a whole changes nothing, although
+//! the statements before that comment do. An example is a file that drops a view, and after a comment creates it with
+//! the definition that an earlier version gave it. The beginning of a further file of a version counts as such a comment.
+//!
+//! The module `reader` finds the [changes](change) of a statement, `version` compares them with earlier ones, and
+//! `contents` follows their combined effect.
 
 mod change;
 mod columns;
+mod contents;
 mod reader;
 mod rows;
 #[cfg(test)]
@@ -20,66 +26,107 @@ mod version;
 
 use std::path::Path;
 
+use rowlock_model::psql_script::Translation;
 use rowlock_model::sql_text::Statement;
 use rowlock_model::{Dialect, mysql_script, psql_script};
 
 use self::version::{Heading, Version};
 use super::LoadError;
-use super::migrations::{UNDO_WORDS, name_words};
+use super::migrations::{UNDO_WORDS, is_forward_only, name_words};
 use crate::source::Source;
 
-/// Checks some migrations. Each of the `versions` consists of its files, and all of them run in this order.
-///
-/// # Errors
-/// Fails if the files of a version seem to contain an undo script.
-pub(super) fn check<'s>(
-    versions: impl IntoIterator<Item = &'s [Source]>,
+/// The reason for refusing a file that ends where it began.
+const UNDOES_ALL: &str = "completes the reversal of all changes that precede a comment, or that an \
+                          earlier file of the same version has made";
+
+/// Checks the scripts of a setup in the order in which they run.
+pub(super) struct Checker {
+    version: Version,
     dialect: Dialect,
-) -> Result<(), LoadError> {
-    let mut version = Version::first(dialect);
-    for files in versions {
-        for file in files {
-            check_file(&mut version, file, dialect)?;
-        }
-        version = version.next();
-    }
-    Ok(())
+    /// The scripts that are no migrations and have not been read. They matter only if a migration follows.
+    unread: Vec<Source>,
 }
 
-fn check_file(version: &mut Version, file: &Source, dialect: Dialect) -> Result<(), LoadError> {
-    let (sql, is_dump) = match dialect {
+impl Checker {
+    pub(super) fn new(dialect: Dialect) -> Checker {
+        Checker {
+            version: Version::first(dialect),
+            dialect,
+            unread: Vec::new(),
+        }
+    }
+
+    /// Accepts a script that is no migration, and whose objects a later migration may change.
+    pub(super) fn accept(&mut self, script: Source) {
+        self.unread.push(script);
+    }
+
+    /// Checks the `files` of the next version.
+    ///
+    /// # Errors
+    /// Fails if they seem to contain an undo script.
+    pub(super) fn check(&mut self, files: &[Source]) -> Result<(), LoadError> {
+        for script in std::mem::take(&mut self.unread) {
+            let (sql, _) = translate(&script, self.dialect);
+            for statement in Statement::batch(&sql.sql, self.dialect) {
+                self.version.advance();
+                // The script may take back its own changes.
+                drop(self.version.run(&statement, None));
+            }
+        }
+        self.version.advance();
+        files.iter().try_for_each(|file| self.check_file(file))
+    }
+
+    fn check_file(&mut self, file: &Source) -> Result<(), LoadError> {
+        let path = Path::new(&*file.path);
+        let (sql, is_dump) = translate(file, self.dialect);
+        let refusal = |offset: usize, evidence: &str| {
+            let line = file.position(sql.source_offset(offset)).line;
+            let message = format!(
+                "line {line} {evidence}, so this looks like an undo script, and that must not run; \
+                 move it into a file whose name ends in `.down.sql`, or let your tool run the \
+                 migrations with `rowlock run --setup-command` or the key `setup_command`"
+            );
+            LoadError::new(path, message)
+        };
+        let may_have_sections = !is_dump && !is_forward_only(path);
+        self.version.begin_file(is_dump);
+        let mut previous = 0..0;
+        for statement in Statement::batch(&sql.sql, self.dialect) {
+            let bytes = statement.bytes(0..statement.tokens().len());
+            let comments = &sql.sql[previous.end..bytes.start];
+            let has_comment = comments.contains(|c: char| c != ';' && !c.is_whitespace());
+            if may_have_sections && (has_comment || previous.is_empty()) {
+                self.version.contents.begin_section();
+            }
+            // A comment such as `-- Rollback` may only describe the end of a transaction.
+            let heading =
+                undo_heading(comments).filter(|_| !statement.is(0, &["rollback", "commit", "end"]));
+            let result = self.version.run(&statement, heading);
+            result.map_err(|evidence| refusal(bytes.start, &evidence))?;
+            previous = bytes;
+        }
+        if self.version.contents.is_undone() {
+            return Err(refusal(previous.start, UNDOES_ALL));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the SQL of a file without the commands of a client, and whether the file is a dump.
+fn translate(file: &Source, dialect: Dialect) -> (Translation, bool) {
+    match dialect {
         Dialect::Postgres => (
             psql_script::translate_concurrent(&file.text),
             psql_script::is_dump(&file.text),
         ),
         Dialect::MySql | Dialect::MariaDb => {
             let script = mysql_script::translate(&file.text);
-            (
-                psql_script::Translation::verbatim(&script.sql),
-                script.is_dump,
-            )
+            (Translation::verbatim(&script.sql), script.is_dump)
         }
-        Dialect::Sqlite => (psql_script::Translation::verbatim(&file.text), false),
-    };
-    version.begin_file(is_dump);
-    let mut previous_end = 0;
-    for statement in Statement::batch(&sql.sql, dialect) {
-        let bytes = statement.bytes(0..statement.tokens().len());
-        let heading = undo_heading(&sql.sql[previous_end..bytes.start]);
-        previous_end = bytes.end;
-        // A comment such as `-- Rollback` may only describe the end of a transaction.
-        let heading = heading.filter(|_| !statement.is(0, &["rollback", "commit", "end"]));
-        version.run(&statement, heading).map_err(|evidence| {
-            let line = file.position(sql.source_offset(bytes.start)).line;
-            let message = format!(
-                "line {line} {evidence}, so this looks like an undo script, and that must not run; \
-                 move it into a file whose name ends in `.down.sql`, or let your tool run the \
-                 migrations with `rowlock run --setup-command` or the key `setup_command`"
-            );
-            LoadError::new(Path::new(&*file.path), message)
-        })?;
+        Dialect::Sqlite => (Translation::verbatim(&file.text), false),
     }
-    Ok(())
 }
 
 /// Finds a heading such as `-- Down` or `-- UNDO script` in the comments before a statement. A heading does not

@@ -33,12 +33,31 @@ impl Condition {
     }
 }
 
+/// An assignment such as `a = a * 2`.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Calculation {
+    operator: char,
+    /// The words of the constant.
+    operand: Vec<String>,
+    /// The words of the condition of the `UPDATE`.
+    condition: Vec<String>,
+}
+
+impl Calculation {
+    pub(super) fn reverses(&self, earlier: &Calculation) -> bool {
+        let operators = (earlier.operator, self.operator);
+        matches!(operators, ('+', '-') | ('-', '+') | ('*', '/') | ('/', '*'))
+            && self.operand == earlier.operand
+            && self.condition == earlier.condition
+    }
+}
+
 /// Returns the changes of a statement that writes to `table`, which has these `columns`.
 pub(super) fn changes(statement: &Statement<'_>, table: Object, columns: &[Column]) -> Vec<Change> {
     let action = match statement.verb() {
         Verb::Truncate => Action::Delete(Condition::Values(Vec::new())),
         _ if statement.is(0, &["with"]) => Action::Other,
-        Verb::Insert => Action::Insert(last_row(statement, columns)),
+        Verb::Insert => Action::Insert(listed_rows(statement, columns).unwrap_or_default()),
         Verb::Delete => {
             Action::Delete(condition(statement).map_or(Condition::Unknown, Condition::Values))
         }
@@ -51,11 +70,11 @@ pub(super) fn changes(statement: &Statement<'_>, table: Object, columns: &[Colum
     }]
 }
 
-/// Returns the last row of an `INSERT`. An undo script deletes all rows, so one of them suffices.
-fn last_row(statement: &Statement<'_>, columns: &[Column]) -> Option<Row> {
+/// Returns the rows of an `INSERT`, if it lists them.
+fn listed_rows(statement: &Statement<'_>, columns: &[Column]) -> Option<Vec<Row>> {
     let values = statement.find(0, &["values"])?;
-    let row = statement.list(values + 1);
-    let row = row.iter().rfind(|it| statement.is_symbol(it.start, '('))?;
+    let mut rows = statement.list(values + 1);
+    rows.retain(|row| statement.is_symbol(row.start, '('));
     let list = statement.name_end(statement.table_position()?);
     let names = if statement.is_symbol(list, '(') {
         let items = statement.list(list + 1).into_iter();
@@ -63,13 +82,12 @@ fn last_row(statement: &Statement<'_>, columns: &[Column]) -> Option<Row> {
     } else {
         Vec::from_iter(columns.iter().map(|column| column.name.clone()))
     };
-    let values = statement.list(row.start + 1).into_iter();
-    Some(
-        names
-            .into_iter()
-            .zip(values.map(|value| words(statement, value)))
-            .collect(),
-    )
+    let read = |row: Range<usize>| {
+        let values = statement.list(row.start + 1).into_iter();
+        let values = values.map(|value| words(statement, value));
+        names.iter().cloned().zip(values).collect()
+    };
+    Some(rows.into_iter().map(read).collect())
 }
 
 /// Reads the condition of a `DELETE`, if it only compares columns with values and joins them by `AND`.
@@ -108,15 +126,28 @@ fn assignments(statement: &Statement<'_>, table: &Object) -> Vec<Change> {
     let change = |item: Range<usize>| {
         let equals = statement.name_end(item.start);
         let value = equals + 1..item.end.min(end);
-        let action = if value.clone().all(|at| is_in_constant(statement, at)) {
+        let column = name(statement, equals - 1).unwrap_or_default();
+        let is_constant = |mut range: Range<usize>| range.all(|at| is_in_constant(statement, at));
+        let operand = value.start + 2..value.end;
+        let mut operators = ['+', '-', '*', '/'].into_iter();
+        let action = if is_constant(value.clone()) {
             Action::Assign {
                 value: words(statement, value),
                 condition: condition.clone(),
             }
+        } else if let Some(operator) =
+            operators.find(|it| statement.is_symbol(value.start + 1, *it))
+            && name(statement, value.start).as_ref() == Some(&column)
+            && is_constant(operand.clone())
+        {
+            Action::Calculate(Calculation {
+                operator,
+                operand: words(statement, operand),
+                condition: condition.clone(),
+            })
         } else {
             Action::Other
         };
-        let column = name(statement, equals - 1).unwrap_or_default();
         let object = table.part(Kind::Column, column);
         Change { object, action }
     };

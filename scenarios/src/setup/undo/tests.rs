@@ -1,6 +1,13 @@
 use super::*;
 
+/// Checks each of `files` as a version of its own.
+fn check(files: &[Source], dialect: Dialect) -> Result<(), LoadError> {
+    let mut checker = Checker::new(dialect);
+    files.chunks(1).try_for_each(|files| checker.check(files))
+}
+
 /// Checks each line of `cases`: some migrations, ` =>`, and the object that shows one of them to be an undo script.
+/// That is `all` if a version takes back all its changes.
 /// `<next>` separates two versions, and `<br>` stands for a line break.
 fn assert_cases(dialect: Dialect, cases: &str) {
     let mut failures = Vec::new();
@@ -8,8 +15,9 @@ fn assert_cases(dialect: Dialect, cases: &str) {
         let (sql, expected) = line.rsplit_once(" =>").unwrap();
         let sql = sql.replace("<br>", "\n");
         let files = Vec::from_iter(sql.split("<next>").map(|sql| Source::new("1.sql", sql)));
-        let result = check(files.chunks(1), dialect);
+        let result = check(&files, dialect);
         let message = result.err().map(|error| error.message).unwrap_or_default();
+        let message = message.replace(UNDOES_ALL, "`all`");
         if message.split('`').nth(1).unwrap_or_default() != expected.trim() {
             failures.push(format!("{line}\n  got: {message}"));
         }
@@ -57,13 +65,7 @@ fn an_undo_script_that_drops_nothing_is_recognized() {
     );
     for comment in ["-- Undo:\n-- DROP TABLE t;", "/* Undo:\nDROP TABLE t; */"] {
         let sql = format!("CREATE TABLE t (a int);\n{comment}\nCREATE TABLE u (a int);");
-        assert!(
-            check(
-                [&[Source::new("1.sql", sql.as_str())][..]],
-                Dialect::Postgres
-            )
-            .is_ok()
-        );
+        assert!(check(&[Source::new("1.sql", sql.as_str())], Dialect::Postgres).is_ok());
     }
 }
 
@@ -182,7 +184,7 @@ fn the_steps_of_an_ordinary_migration_may_reverse_each_other() {
         CREATE TABLE t (a e) <next> ALTER TABLE t ALTER a TYPE text; ALTER TABLE t ALTER a SET DEFAULT 'x'::text; DROP TYPE e; CREATE TYPE e AS ENUM ('x'); ALTER TABLE t ALTER a SET DEFAULT 'x'::e; ALTER TABLE t ALTER a TYPE e USING a::e =>
         ALTER TABLE t ALTER a TYPE text; ALTER TABLE t ALTER a TYPE int USING a::int =>
         ALTER TABLE t DISABLE TRIGGER g; UPDATE t SET a = 1; ALTER TABLE t ENABLE TRIGGER g =>
-        CREATE INDEX i ON t (a) <next> DROP INDEX i; /* Again */ CREATE INDEX i ON t (a) =>
+        CREATE INDEX i ON t (a) <next> DROP INDEX i; CREATE INDEX i ON t (a) =>
         CREATE FUNCTION f(a int, b int) RETURNS int AS 'SELECT 1'; DROP FUNCTION f(int) =>
         CREATE FUNCTION f(a int) RETURNS int AS 'SELECT 1'; ALTER TABLE t ALTER a TYPE int USING f(a); DROP FUNCTION f =>
         CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 1'; SET search_path TO b, public; CREATE OR REPLACE FUNCTION f() RETURNS int AS 'SELECT 2' =>
@@ -283,6 +285,82 @@ fn the_migrations_that_tools_write_are_no_undo_scripts() {
 }
 
 #[test]
+fn a_section_after_any_comment_must_not_take_back_all_that_precedes_it() {
+    assert_cases(
+        Dialect::Postgres,
+        "CREATE VIEW v AS SELECT 1 <next> DROP VIEW v;<br>-- @@back<br>create or replace view public.v as select 1 => all
+        CREATE UNIQUE INDEX i ON public.t USING btree (a) <next> BEGIN; DROP INDEX i; COMMIT; /* B */ CREATE UNIQUE INDEX IF NOT EXISTS i ON t(a) => all
+        CREATE INDEX i ON t (a) <next> DROP INDEX IF EXISTS i; /* B */ DROP INDEX IF EXISTS i; CREATE INDEX i ON t (a) => all
+        CREATE TABLE t (a int UNIQUE) <next> ALTER TABLE t DROP CONSTRAINT t_a_key; /* B */ ALTER TABLE t ADD UNIQUE (a) => all
+        CREATE TABLE t (a int, CONSTRAINT k CHECK (a > 0)) <next> ALTER TABLE t DROP CONSTRAINT k; /* B */ ALTER TABLE t ADD CONSTRAINT k CHECK (a > 0) => all
+        CREATE TABLE t (a int REFERENCES u (id) ON DELETE SET NULL) <next> ALTER TABLE t DROP CONSTRAINT t_a_fkey; /* B */ ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES u (id) ON DELETE SET NULL => all
+        CREATE TABLE t (a int, b int NOT NULL); CREATE INDEX ON t (b) <next> ALTER TABLE t DROP b; /* B */ ALTER TABLE t ADD b integer; UPDATE t SET b = a; ALTER TABLE t ALTER b SET NOT NULL => all
+        CREATE TABLE t (a int) <next> ALTER TABLE t ADD b int DEFAULT 1; CREATE INDEX i ON t (b) <next> DROP TABLE t; /* B */ CREATE TABLE t (a int, b int DEFAULT 1); CREATE INDEX i ON t (b) => all
+        CREATE TABLE s (a int); CREATE INDEX i ON s (a) <next> ALTER TABLE s RENAME TO t <next> DROP INDEX i; /* B */ CREATE INDEX i ON t (a) => all
+        CREATE FUNCTION f() RETURNS trigger AS $$ BEGIN  END $$; CREATE TRIGGER g AFTER UPDATE ON t EXECUTE FUNCTION f() <next> DROP FUNCTION f CASCADE; /* B */ CREATE FUNCTION f() RETURNS trigger AS $$ BEGIN END $$; CREATE TRIGGER g AFTER UPDATE ON t EXECUTE FUNCTION f() => all
+        DO $$ BEGIN IF true THEN CREATE INDEX i ON t (a); END IF; END $$ <next> DROP INDEX i; /* B */ DO $$ BEGIN CREATE INDEX i ON t (a); END $$ => all
+        CREATE TYPE e AS ENUM ('a'); CREATE TABLE t (s e) <next> ALTER TYPE e ADD VALUE 'b'; /* B */ ALTER TYPE e RENAME TO o; CREATE TYPE e AS ENUM ('a'); ALTER TABLE t ALTER s TYPE e USING s::text::e; DROP TYPE o => all
+        GRANT SELECT ON t TO web <next> REVOKE SELECT ON t FROM web; /* B */ GRANT SELECT ON t TO web => all
+        INSERT INTO t (a, b) VALUES (1, 'x'), (2, 'y') <next> DELETE FROM t WHERE a = 1; /* B */ INSERT INTO t (b, a) VALUES ('x', 1) => all
+        UPDATE t SET a = a * 100 WHERE b; /* B */ UPDATE t SET a = a / 100 WHERE b => all",
+    );
+    assert_cases(
+        Dialect::MySql,
+        "CREATE TABLE t (a int, UNIQUE KEY k (a)) <next> DROP INDEX k ON t;<br># back<br>CREATE UNIQUE INDEX k ON t (a) => all
+        CREATE TABLE t (a int, b int) <next> ALTER TABLE t MODIFY b bigint NOT NULL <next> ALTER TABLE t DROP b; /* B */ ALTER TABLE t ADD b bigint NOT NULL => all
+        CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW SET NEW.a = 1 <next> DROP TRIGGER g;<br>-- B<br>CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW SET NEW.a = 1 => all",
+    );
+}
+
+#[test]
+fn a_file_that_changes_anything_may_have_comments() {
+    assert_cases(
+        Dialect::Postgres,
+        "CREATE VIEW v AS SELECT 1 <next> DROP VIEW v; /* B */ CREATE VIEW v AS SELECT 2 =>
+        CREATE VIEW v AS SELECT 1 <next> DROP VIEW v; /* B */ CREATE MATERIALIZED VIEW v AS SELECT 1 =>
+        DROP VIEW IF EXISTS v; /* B */ CREATE VIEW v AS SELECT 1 =>
+        CREATE TABLE t (a int); CREATE VIEW v AS SELECT a FROM t <next> DROP VIEW v; ALTER TABLE t ALTER a TYPE bigint; /* B */ CREATE VIEW v AS SELECT a FROM t =>
+        CREATE TABLE t (a int); CREATE VIEW v AS SELECT * FROM t <next> ALTER TABLE t ADD b int <next> DROP VIEW v; /* B */ CREATE VIEW v AS SELECT * FROM t =>
+        CREATE VIEW v AS SELECT 1; CREATE VIEW w AS SELECT 1 FROM v <next> DROP VIEW v CASCADE; CREATE VIEW v AS SELECT 2 <next> DROP VIEW IF EXISTS w; /* B */ CREATE VIEW w AS SELECT 1 FROM v =>
+        CREATE INDEX i ON t (a) <next> DROP INDEX i; /* B */ CREATE UNIQUE INDEX i ON t (a) =>
+        CREATE INDEX i ON t (a) <next> DROP INDEX i; /* B */ CREATE INDEX i ON t USING hash (a) =>
+        CREATE INDEX i ON t (a) <next> DROP INDEX i; /* B */ CREATE INDEX j ON t (a) =>
+        CREATE INDEX i ON t (a) <next> DROP INDEX i; DELETE FROM t WHERE a = 1; /* B */ CREATE INDEX i ON t (a) =>
+        CREATE INDEX i ON t (a) <next> DROP INDEX i; SELECT refill(); /* B */ CREATE INDEX i ON t (a) =>
+        CREATE INDEX i ON t (a); CREATE INDEX j ON t (b) <next> /* A */ DROP INDEX i; CREATE INDEX i ON t (a); /* B */ DROP INDEX j; CREATE INDEX j ON t (b) =>
+        CREATE TABLE t (a int REFERENCES u) <next> ALTER TABLE t DROP CONSTRAINT t_a_fkey; /* B */ ALTER TABLE t ADD FOREIGN KEY (a) REFERENCES u ON DELETE CASCADE =>
+        CREATE TABLE t (a int, b int GENERATED ALWAYS AS (a) STORED) <next> ALTER TABLE t DROP b; /* B */ ALTER TABLE t ADD b int GENERATED ALWAYS AS (-a) STORED =>
+        CREATE TABLE t (a int UNIQUE) <next> DROP TABLE t; /* B */ CREATE TABLE t (a int) =>
+        CREATE TABLE t (a int) <next> ALTER TABLE t ADD n int; /* B */ UPDATE t SET n = abs(a); ALTER TABLE t DROP a; ALTER TABLE t RENAME n TO a =>
+        CREATE TABLE t (a int, b int) <next> ALTER TABLE t RENAME a TO x; /* B */ ALTER TABLE t RENAME b TO a; ALTER TABLE t RENAME x TO b =>
+        CREATE TYPE e AS ENUM ('a') <next> ALTER TYPE e ADD VALUE 'b' <next> DROP TYPE e; /* B */ CREATE TYPE e AS ENUM ('a') =>
+        INSERT INTO t (a, b) VALUES (1, 'x') <next> DELETE FROM t WHERE a = 1; /* B */ INSERT INTO t (a, b) VALUES (1, 'y') =>
+        UPDATE t SET a = a + 1 WHERE b; /* B */ UPDATE t SET a = a - 1 WHERE c =>",
+    );
+}
+
+#[test]
+fn the_earlier_definition_and_the_undo_section_can_be_in_any_file() {
+    let is_refused = |files: &[(&str, &str)]| {
+        let mut checker = Checker::new(Dialect::Postgres);
+        checker.accept(Source::new("schema.sql", "CREATE VIEW v AS SELECT 1"));
+        let files = Vec::from_iter(files.iter().map(|(name, sql)| Source::new(*name, *sql)));
+        checker.check(&files).is_err()
+    };
+    let both = "DROP VIEW v; /* B */ CREATE VIEW v AS SELECT 1";
+    assert!(is_refused(&[("2_v.sql", both)]));
+    assert!(is_refused(&[
+        ("2_a.sql", "CREATE TABLE t ()"),
+        ("2_v.sql", both)
+    ]));
+    let back = ("2_v_back.sql", "CREATE VIEW v AS SELECT 1");
+    assert!(is_refused(&[("2_v.sql", "DROP VIEW v"), back]));
+    for name in ["2_v.up.sql", "2_v/migration.sql", "V2__v.sql", "R__v.sql"] {
+        assert!(!is_refused(&[(name, both)]), "{name}");
+    }
+}
+
+#[test]
 fn an_incomplete_statement_causes_no_panic() {
     let statements = [
         "CREATE OR REPLACE FUNCTION s.f(a int, b int = 1) RETURNS int AS 'x'",
@@ -300,7 +378,7 @@ fn an_incomplete_statement_causes_no_panic() {
     for sql in statements {
         for end in 0..sql.len() {
             let file = Source::new("1.sql", format!("{0}; {0}", &sql[..end]).as_str());
-            drop(check([&[file][..]], Dialect::Postgres));
+            drop(check(&[file], Dialect::Postgres));
         }
     }
 }

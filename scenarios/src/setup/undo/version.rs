@@ -8,6 +8,7 @@ use rowlock_model::Dialect;
 use rowlock_model::sql_text::{Statement, Verb, fold};
 
 use super::change::{Action, Change, Kind, Reversal};
+use super::contents::Contents;
 use super::reader::{Reader, name};
 
 /// The commands that neither change nor use anything of interest.
@@ -55,6 +56,7 @@ struct Made {
 
 pub(super) struct Version {
     reader: Reader,
+    pub(super) contents: Contents,
     /// The number of statements so far.
     step: usize,
     made: Vec<Made>,
@@ -73,16 +75,24 @@ pub(super) struct Version {
 
 impl Version {
     pub(super) fn first(dialect: Dialect) -> Version {
-        Version::new(Reader::new(dialect))
+        Version::new(Reader::new(dialect), Contents::default())
     }
 
-    pub(super) fn next(self) -> Version {
-        Version::new(self.reader)
+    /// Begins the next version.
+    pub(super) fn advance(&mut self) {
+        let Version {
+            reader,
+            mut contents,
+            ..
+        } = std::mem::replace(self, Version::first(self.reader.dialect));
+        contents.begin_version();
+        *self = Version::new(reader, contents);
     }
 
-    fn new(reader: Reader) -> Version {
+    fn new(reader: Reader, contents: Contents) -> Version {
         Version {
             reader,
+            contents,
             step: 0,
             made: Vec::new(),
             bodies: BTreeMap::new(),
@@ -96,6 +106,7 @@ impl Version {
     pub(super) fn begin_file(&mut self, is_dump: bool) {
         self.heading = None;
         self.is_dump = is_dump;
+        self.contents.begin_file();
     }
 
     /// Records a statement, and the heading that precedes it.
@@ -124,6 +135,10 @@ impl Version {
                 None => {
                     self.step += 1;
                     self.note_query(&part, &[]);
+                    // The keywords that end a condition or a block change nothing.
+                    if !part.is(0, &["end"]) {
+                        self.contents.note_lasting_effect();
+                    }
                 }
             }
         }
@@ -145,6 +160,10 @@ impl Version {
                 .any(|it| it.change.is_superseded_by(change))
         });
         for change in &changes {
+            self.contents.apply(change, statement.dialect());
+            if matches!(change.action, Action::Drop) && statement.has_phrase(&["cascade"]) {
+                self.contents.cascade(&change.object);
+            }
             let is_excused =
                 drops_older_column || (is_conditional && !matches!(change.action, Action::Drop));
             let is_reversal = self.check_reversal(change, is_excused)?;
@@ -161,6 +180,7 @@ impl Version {
         }
         self.note_uses(statement, &changes);
         if changes.is_empty() && may_change(statement) {
+            self.contents.note_lasting_effect();
             self.note_unknown_change()?;
         }
         Ok(())
@@ -272,7 +292,13 @@ impl Version {
         });
         let mut change = change.clone();
         match action {
-            Action::Other if !matches!(object.kind, Kind::Named(_)) => return,
+            Action::Other | Action::Calculate(_) if !matches!(object.kind, Kind::Named(_)) => {
+                return;
+            }
+            // A later change is compared only with the last row.
+            Action::Insert(rows) => {
+                change.action = Action::Insert(Vec::from_iter(rows.last().cloned()))
+            }
             Action::Rename { renamed, .. } => change.object = renamed.clone(),
             _ => {}
         }

@@ -5,8 +5,8 @@ use std::ops::Range;
 use rowlock_model::sql_text::Statement;
 
 use super::{
-    Reader, begins_key, column, default_name, is_mysql, name, object_type, skip_modifiers,
-    type_words, words,
+    Reader, begins_key, column, facts, is_index_keyword, is_mysql, key_name, name, object_type,
+    skip_modifiers, type_words, words,
 };
 use crate::setup::undo::change::{Action, Change, Definition, Kind, Object};
 
@@ -178,35 +178,23 @@ fn added(statement: &Statement<'_>, table: &Object, clause: Range<usize>) -> Opt
         return setting(statement, column, at + 2..at + 4);
     }
     if !begins_key(statement, at) {
-        let column = column(statement, skip_modifiers(statement, at)..clause.end)?;
+        let definition = skip_modifiers(statement, at)..clause.end;
+        let column = column(statement, definition.clone())?;
         return Some(Change {
             object: table.part(Kind::Column, column.name.clone()),
             action: Action::Create(Definition {
                 columns: vec![column],
+                descriptions: facts::of_column(statement, table, definition),
                 ..Definition::default()
             }),
         });
     }
-    let is_key = |at: usize| statement.is(at, &["index", "key"]) && is_mysql(statement);
-    let name = match statement.keyword(at)? {
-        "constraint" => name(statement, at + 1)?,
-        "primary" if is_mysql(statement) => "primary".to_owned(),
-        // An index without a name is named after its first column.
-        _ if is_mysql(statement) => {
-            let mut rest = (at + 1..clause.end).filter(|at| !is_key(*at));
-            rest.find_map(|at| name(statement, at))?
-        }
-        "primary" => format!("{}_pkey", table.name),
-        "unique" => default_name(statement, at, &table.name, "key"),
-        "foreign" => default_name(statement, at, &table.name, "fkey"),
-        "exclude" => default_name(statement, at, &table.name, "excl"),
-        // The server names a `CHECK` after the table and the only column that it reads.
-        _ => format!("{}_{}_check", table.name, name(statement, at + 2)?),
-    };
+    let key = table.part(Kind::Key, key_name(statement, table, clause.clone())?);
     Some(Change {
-        object: table.part(Kind::Key, name),
+        object: key.clone(),
         action: Action::Create(Definition {
-            may_stand_in: is_key(at),
+            may_stand_in: is_index_keyword(statement, at),
+            descriptions: vec![facts::of_key(statement, key, clause)],
             ..Definition::default()
         }),
     })

@@ -1,6 +1,7 @@
 //! Finds the changes that a statement makes. The statements are not parsed, and an unknown one has no changes.
 
 mod alter;
+pub(super) mod facts;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,6 +9,7 @@ use std::ops::Range;
 use rowlock_model::Dialect;
 use rowlock_model::sql_text::{Statement, TableName, Token, fold};
 
+use self::facts::Description;
 use super::change::{Action, Change, Definition, Kind, Object};
 use super::columns::{Column, Columns};
 use super::rows;
@@ -224,6 +226,7 @@ impl Reader {
             }
             definition.may_stand_in = is_mysql(statement) && !has_modifier(&["unique"]);
         }
+        definition.descriptions = facts::of_created(statement, &object, end);
         let action = Action::Create(definition);
         Some(Change { object, action })
     }
@@ -280,7 +283,10 @@ fn privilege(statement: &Statement<'_>) -> Change {
         parameters: None,
     };
     let action = if statement.is(0, &["grant"]) {
-        Action::Create(Definition::default())
+        Action::Create(Definition {
+            descriptions: vec![Description::new(object.clone(), String::new())],
+            ..Definition::default()
+        })
     } else {
         Action::Drop
     };
@@ -330,6 +336,31 @@ fn begins_key(statement: &Statement<'_>, at: usize) -> bool {
     statement.is(at, &CONSTRAINT_TYPES)
         || statement.is_phrase(at, &["exclude", "using"])
         || (is_mysql(statement) && statement.is(at, &["index", "key", "fulltext", "spatial"]))
+}
+
+/// Returns whether the word at a position is MySQL's `INDEX` or `KEY`.
+fn is_index_keyword(statement: &Statement<'_>, at: usize) -> bool {
+    statement.is(at, &["index", "key"]) && is_mysql(statement)
+}
+
+/// Returns the name of an index or a constraint of `table`, which the server chooses if the `definition` has none.
+fn key_name(statement: &Statement<'_>, table: &Object, definition: Range<usize>) -> Option<String> {
+    let at = definition.start;
+    Some(match statement.keyword(at)? {
+        "constraint" => name(statement, at + 1)?,
+        "primary" if is_mysql(statement) => "primary".to_owned(),
+        // An index without a name is named after its first column.
+        _ if is_mysql(statement) => {
+            let mut rest = (at + 1..definition.end).filter(|at| !is_index_keyword(statement, *at));
+            rest.find_map(|at| name(statement, at))?
+        }
+        "primary" => format!("{}_pkey", table.name),
+        "unique" => default_name(statement, at, &table.name, "key"),
+        "foreign" => default_name(statement, at, &table.name, "fkey"),
+        "exclude" => default_name(statement, at, &table.name, "excl"),
+        // The server names a `CHECK` after the table and the only column that it reads.
+        _ => format!("{}_{}_check", table.name, name(statement, at + 2)?),
+    })
 }
 
 /// Returns the name that PostgreSQL gives to an index or a constraint on the next list of columns after
