@@ -1,0 +1,1 @@
+"""Polling workers that are drawn from a seed, and an oracle that knows their tables of faults."""
