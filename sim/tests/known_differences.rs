@@ -352,22 +352,61 @@ fn mysql_does_not_run_what_it_would_get_wrong() {
             true,
         ),
     ] {
-        let found = Explorer::from_boxed(Box::new(MySql::new(Flavor::MYSQL)))
-            .setup(SETUP)
-            .setup(
-                "CREATE VIEW plain AS SELECT id FROM job; CREATE VIEW nested AS SELECT id FROM plain;
-                 CREATE VIEW latest AS SELECT max(id) AS id FROM job",
-            )
-            .never("unchanged", "SELECT id FROM job WHERE prio = 1")
-            .process("worker", move |mut worker: Worker| async move {
-                worker.session().batch_execute(sql).await?;
-                Ok::<(), DbError>(())
-            })
-            .run()
-            .unwrap();
-        let is_unsupported = matches!(found.verdict, Verdict::Unsupported(_));
-        assert_eq!(is_unsupported, !is_supported, "{sql}: {found}");
+        assert_support(Flavor::MYSQL, sql, is_supported);
     }
+}
+
+/// The manuals guarantee no order for the assignments of an `UPDATE` with a join.
+#[test]
+fn an_assignment_in_a_join_does_not_read_what_may_have_been_set() {
+    for (sql, is_supported) in [
+        (
+            "UPDATE job j JOIN team t ON t.id = j.id SET prio = 9, n = prio + 1 WHERE j.id = 1",
+            false,
+        ),
+        (
+            "UPDATE job j JOIN team t ON t.id = j.id SET n = prio + 1, prio = 9 WHERE j.id = 1",
+            false,
+        ),
+        (
+            "UPDATE job j JOIN team t ON t.id = j.id SET n = 9, prio = n + 1 WHERE j.id = 1",
+            false,
+        ),
+        (
+            "UPDATE job j JOIN team t ON t.id = j.id SET prio = 9, token = prio + 1 WHERE j.id = 1",
+            false,
+        ),
+        (
+            "UPDATE job j JOIN team t ON t.id = j.id SET prio = n + 1, n = 0 WHERE j.id = 1",
+            true,
+        ),
+        (
+            "UPDATE job j JOIN team t ON t.id = j.id SET prio = prio + 1, n = n + token WHERE j.id = 1",
+            true,
+        ),
+    ] {
+        for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+            assert_support(flavor, sql, is_supported);
+        }
+    }
+}
+
+fn assert_support(flavor: Flavor, sql: &'static str, is_supported: bool) {
+    let found = Explorer::from_boxed(Box::new(MySql::new(flavor)))
+        .setup(SETUP)
+        .setup(
+            "CREATE VIEW plain AS SELECT id FROM job; CREATE VIEW nested AS SELECT id FROM plain;
+             CREATE VIEW latest AS SELECT max(id) AS id FROM job",
+        )
+        .never("unchanged", "SELECT id FROM job WHERE prio = 1")
+        .process("worker", move |mut worker: Worker| async move {
+            worker.session().batch_execute(sql).await?;
+            Ok::<(), DbError>(())
+        })
+        .run()
+        .unwrap();
+    let is_unsupported = matches!(found.verdict, Verdict::Unsupported(_));
+    assert_eq!(is_unsupported, !is_supported, "{sql}: {found}");
 }
 
 /// Appends a list item, wrapped at 100 columns.

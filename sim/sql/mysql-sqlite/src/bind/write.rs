@@ -246,6 +246,10 @@ impl Binder<'_> {
             limit,
             returning,
         };
+        if count > 1 && !self.is_sqlite() && depends_on_assignment_order(&bound) {
+            let feature = "an UPDATE with a join in which one assignment reads what another sets";
+            return errors::unsupported(feature, update.at);
+        }
         Ok((bound, output))
     }
 
@@ -499,6 +503,17 @@ impl Binder<'_> {
             Ok(())
         }
     }
+}
+
+/// Returns whether a value reads a column that an earlier assignment sets, or that is set in an earlier table.
+/// In a join, MySQL and MariaDB read either the old value or the new one, depending on the plan.
+fn depends_on_assignment_order(update: &Update) -> bool {
+    let reads_earlier_table = |assignment: &Assignment| {
+        let mut earlier = update.set.clone();
+        earlier.retain(|it| it.entry < assignment.entry);
+        assignment.reads_column_of(&earlier)
+    };
+    update.reads_assigned_column() || update.set.iter().any(reads_earlier_table)
 }
 
 /// Returns the level-0 columns that the expressions read.
