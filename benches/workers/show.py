@@ -17,9 +17,8 @@ def parse_arguments() -> argparse.Namespace:
     add_command = parser.add_subparsers(dest="command", required=True).add_parser
     add_command("source", help="print the program")
     add_command("table", help="print the outcomes of each row, with their counts and a witness")
-    add = add_command(
-        "witness", help="print the steps of a witness, such as `kill 12`"
-    ).add_argument
+    witness = add_command("witness", help="print the steps of a witness, such as `kill 12`")
+    add = witness.add_argument
     add("row", choices=table.ROWS)
     add("number", type=int)
     add("--deeper", action="store_true", help="the witness is from the file truth-ROW.json")

@@ -316,14 +316,14 @@ fn ambiguous_line(
         if !is_limited && !lacks_event {
             return None;
         }
-        let may_hide = hiding_test(pattern, &all)?;
         // The property can know the line as the event that ends its critical section.
         let is_seen = |line: &str| {
             let seen = properties_of(case, &Report::Line(line.into()));
             seen.iter().any(|(it, _)| *it == at)
         };
+        let may_hide = hiding_test(pattern, &all, is_seen)?;
         let line = reported.iter().find_map(|event| match event {
-            Reported::Line(line) if may_hide(line, is_seen(line)) => Some(shown(line)),
+            Reported::Line(line) if may_hide(line) => Some(shown(line)),
             _ => None,
         })?;
         let reason = format!(
@@ -337,8 +337,12 @@ fn ambiguous_line(
 
 /// Returns a test of whether a line may be several events, one of which matches `pattern`. That holds for any line of
 /// which it matches a part, unless the user has defined the line as one event. A line is so defined if it matches one
-/// of all `patterns` as a whole, or if the second argument of the test says so, but never if it is a series of matches.
-fn hiding_test(pattern: &str, patterns: &[&str]) -> Option<impl Fn(&str, bool) -> bool> {
+/// of the `patterns` as a whole, or if it `is_known`, but never if it is a series of matches.
+fn hiding_test(
+    pattern: &str,
+    patterns: &[&str],
+    is_known: impl Fn(&str) -> bool,
+) -> Option<impl Fn(&str) -> bool> {
     if !has_literal(pattern) {
         return None;
     }
@@ -346,8 +350,8 @@ fn hiding_test(pattern: &str, patterns: &[&str]) -> Option<impl Fn(&str, bool) -
     let part = Regex::new(&expression_of(pattern)).ok()?;
     let whole = RegexSet::new(patterns.iter().map(|it| format!("^{}$", expression_of(it)))).ok()?;
     let several = Regex::new(&several_events(&patterns)).ok()?;
-    Some(move |line: &str, is_known: bool| {
-        part.is_match(line) && (several.is_match(line) || !(whole.is_match(line) || is_known))
+    Some(move |line: &str| {
+        part.is_match(line) && (several.is_match(line) || !(whole.is_match(line) || is_known(line)))
     })
 }
 
@@ -506,8 +510,9 @@ mod tests {
             ("locked *", "unlocked 3", false),
             ("sent {n}", "sent 12 twice", false),
         ] {
-            let may_hide = hiding_test(pattern, &[&others[..], &[pattern]].concat()).unwrap();
-            assert_eq!(may_hide(line, false), expected, "{line}");
+            let patterns = Vec::from_iter(others.iter().copied().chain([pattern]));
+            let may_hide = hiding_test(pattern, &patterns, |_| false).unwrap();
+            assert_eq!(may_hide(line), expected, "{line}");
         }
     }
 

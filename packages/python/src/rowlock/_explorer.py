@@ -79,6 +79,7 @@ class Explorer:
         if not isinstance(sql, str) or _is_path(sql):
             path = Path(sql)
             if not path.is_dir():
+                # An unreadable file must raise its error here, and not during the check.
                 path.open("rb").close()
             # Only the command knows the encodings of files, and the undo sections of migrations.
             self._setup.append(path.absolute())

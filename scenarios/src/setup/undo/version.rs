@@ -297,7 +297,7 @@ impl Version {
             }
             // A later change is compared only with the last row.
             Action::Insert(rows) => {
-                change.action = Action::Insert(Vec::from_iter(rows.last().cloned()))
+                change.action = Action::Insert(Vec::from_iter(rows.last().cloned()));
             }
             Action::Rename { renamed, .. } => change.object = renamed.clone(),
             _ => {}
