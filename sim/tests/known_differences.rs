@@ -376,6 +376,11 @@ fn an_assignment_in_a_join_does_not_read_what_may_have_been_set() {
             "UPDATE job j JOIN team t ON t.id = j.id SET prio = 9, token = prio + 1 WHERE j.id = 1",
             false,
         ),
+        // The server updates the team first, and the second of its two jobs reads the new value.
+        (
+            "UPDATE job j JOIN team t ON t.id = j.team SET prio = n + 1, n = 0 WHERE t.id = 1",
+            false,
+        ),
         (
             "UPDATE job j JOIN team t ON t.id = j.id SET prio = n + 1, n = 0 WHERE j.id = 1",
             true,

@@ -247,8 +247,7 @@ impl Binder<'_> {
             returning,
         };
         if count > 1 && !self.is_sqlite() && depends_on_assignment_order(&bound) {
-            let feature = "an UPDATE with a join in which one assignment reads what another sets";
-            return errors::unsupported(feature, update.at);
+            return errors::unsupported(Update::UNORDERED_READ, update.at);
         }
         Ok((bound, output))
     }
@@ -508,12 +507,8 @@ impl Binder<'_> {
 /// Returns whether a value reads a column that an earlier assignment sets, or that is set in an earlier table.
 /// In a join, MySQL and MariaDB read either the old value or the new one, depending on the plan.
 fn depends_on_assignment_order(update: &Update) -> bool {
-    let reads_earlier_table = |assignment: &Assignment| {
-        let mut earlier = update.set.clone();
-        earlier.retain(|it| it.entry < assignment.entry);
-        assignment.reads_column_of(&earlier)
-    };
-    update.reads_assigned_column() || update.set.iter().any(reads_earlier_table)
+    let is_read_later = |target: &usize| update.readers_of(*target).any(|it| it.entry > *target);
+    update.reads_assigned_column() || update.targets.iter().any(is_read_later)
 }
 
 /// Returns the level-0 columns that the expressions read.

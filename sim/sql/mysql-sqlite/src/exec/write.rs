@@ -386,15 +386,20 @@ impl<'e, S: Storage> Executor<'e, S> {
             return Ok(outcome);
         }
         let immediate = self.immediately_updated(update, &choice);
+        let is_shared = immediate.is_some_and(|it| update.readers_of(it).next().is_some());
         let mut done = FxHashSet::default();
         let found =
             self.collect_rows(&request, &choice, sort, limit, &mut |executor, current| {
                 if let Some(target) = immediate
                     && let Some(row) = &current.stored[target]
-                    && done.insert((target, row.id.clone()))
                 {
-                    executor.update_row(update, target, &mut current.clone(), &mut outcome)?;
-                    executor.read_context.in_write = true;
+                    if done.insert((target, row.id.clone())) {
+                        executor.update_row(update, target, &mut current.clone(), &mut outcome)?;
+                        executor.read_context.in_write = true;
+                    } else if is_shared {
+                        // On the server, only the first match of the row reads its old values.
+                        return Err(DbError::unsupported(Update::UNORDERED_READ, None).into());
+                    }
                 }
                 Ok(true)
             })?;

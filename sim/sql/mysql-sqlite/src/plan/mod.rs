@@ -170,6 +170,18 @@ pub struct Update {
 }
 
 impl Update {
+    /// The name of the unsupported feature, if the result depends on the order of the assignments in a join.
+    pub(crate) const UNORDERED_READ: &str =
+        "an UPDATE with a join in which one assignment reads what another sets";
+
+    /// Iterates over the assignments to other tables that read a column which is set in the entry `target`.
+    pub(crate) fn readers_of(&self, target: usize) -> impl Iterator<Item = &Assignment> {
+        let mut own = self.set.clone();
+        own.retain(|it| it.entry == target);
+        let all = self.set.iter();
+        all.filter(move |it| it.entry != target && it.reads_column_of(&own))
+    }
+
     /// Returns whether a value reads a column that an earlier assignment sets.
     pub fn reads_assigned_column(&self) -> bool {
         let mut assignments = self.set.iter().enumerate().skip(1);
