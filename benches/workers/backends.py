@@ -7,17 +7,18 @@ from functools import partial
 from pathlib import Path
 
 import run
+from execution import Command, Failure
 
 STUDIES = ["django-tasks", "pg-boss", "pgqueuer", "procrastinate"]
 DEFAULT_PATTERNS = ["family", *(f"case-studies/{name}" for name in STUDIES)]
 EXPLAINED = run.CHECKS["differs-on-a-server"]
 
 
-def on_server(prepare: run.Preparation, directory: Path) -> run.Command:
+def on_server(prepare: run.Preparation, directory: Path) -> Command:
     command = prepare(directory)
     subcommand, *rest = command.arguments
     arguments = [subcommand, "--on", "postgres", *rest]
-    return run.Command(arguments, command.directory, command.path, command.variables)
+    return Command(arguments, command.directory, command.path, command.variables)
 
 
 def words(result: run.Result) -> dict[str, str]:
@@ -40,7 +41,7 @@ def compare(name: str, args: argparse.Namespace) -> bool:
     try:
         simulated = run.run(name, prepare, args)
         real = run.run(name, partial(on_server, prepare), args)
-    except run.Failure as failure:
+    except Failure as failure:
         print(f"FAILED     {name}: {failure}", flush=True)
         return False
     found = list(differences(simulated, real))
@@ -59,7 +60,7 @@ def main() -> int:
     add = parser.add_argument
     add("patterns", nargs="*", metavar="NAME", help="a group or a check; * matches any text")
     add("--rowlock", type=Path, required=True, metavar="COMMAND", help="the executable to run")
-    parser.set_defaults(slow=False, max_cpu=None, reports=None, timeout=7200)
+    parser.set_defaults(slow=False, max_cpu=None, reports=None, histories=False, timeout=7200)
     args = parser.parse_args()
     args.patterns = args.patterns or DEFAULT_PATTERNS
     agreements = [compare(name, args) for name in run.select(args, {})]

@@ -6,26 +6,35 @@ import fnmatch
 import hashlib
 import json
 import os
-import py_compile
 import shlex
 import shutil
 import subprocess
 import sys
-import tempfile
 import threading
 import tomllib
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+from execution import (
+    HERE,
+    HISTORIES,
+    ROOT,
+    Command,
+    Failure,
+    Output,
+    execute,
+    keep_reports,
+    scratch_directory,
+    text_report,
+    worker_check,
+)
 from family import cases
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
 BASELINE = HERE / "baseline.json"
 CHECKS = tomllib.loads((HERE / "checks.toml").read_text())
 STUDIES = ROOT / "examples/case-studies"
@@ -36,22 +45,6 @@ STEPS_RATIO_MAX = 1.1
 # The groups of the family, and the options that select their seeds.
 FAMILIES = {"family": [], "family-seed-2": ["--seed", "2"], "family-seed-3": ["--seed", "3"]}
 
-# With --test-name, the JSON includes each counterexample as text. The default of --program-timeout
-# is short enough for a busy machine to reach it.
-OPTIONS = ["--format=json", "--test-name=baseline", "--verbose", "--program-timeout=2min"]
-
-# The name of the file to which a check writes its histories, if they are requested.
-HISTORIES = "histories"
-
-# A check inherits few variables, because any other could change what its programs do.
-INHERITED_VARIABLES = ["HOME", "ROWLOCK_SERVERS"]
-VARIABLES = {
-    "LANG": "C.UTF-8",
-    "ROWLOCK_FIXES": "never",
-    "ROWLOCK_REAL_SERVER": "never",
-    "ROWLOCK_THREADS": "1",
-}
-
 # The words of family/cases.py for the violations of the contract of --handled.
 VIOLATIONS = {
     "violated: no job is lost": "NEVER",
@@ -60,21 +53,6 @@ VIOLATIONS = {
 }
 
 Result = dict[str, Any]
-
-
-class Failure(Exception):
-    """A check could not be run to its end."""
-
-
-@dataclass
-class Command:
-    """The arguments of Rowlock, and where to run it."""
-
-    arguments: list[str]
-    directory: Path
-    # The directories that precede the caller's in PATH.
-    path: list[Path]
-    variables: dict[str, str] = field(default_factory=dict)
 
 
 # Installs what a check needs. The argument is an empty directory for the files of the check.
@@ -103,18 +81,8 @@ def install(manifest: Path, directory: Path) -> Path:
 
 def prepare_family(name: str, options: list[str], directory: Path) -> Command:
     design, enqueue = cases.write(name, directory)
-    driver = directory / "site-packages/psycopg.py"
-    driver.parent.mkdir()
-    shutil.copy(HERE / "family/light_driver.py", driver)
-    # A program that Rowlock confines cannot save bytecode.
-    py_compile.compile(str(driver), doraise=True)
-    arguments = ["run", "--setup", "schema.sql", "--enqueue", enqueue]
-    arguments += ["--handled", "job {n} handled", *options]
-    for query in design.get("promise", []):
-        arguments += ["--never", query]
-    arguments += ["--", "python3", "worker.py", *design["use"].split()]
-    path = [Path(sys.executable).parent]
-    return Command(arguments, directory, path, {"PYTHONPATH": str(driver.parent)})
+    promises = [word for query in design.get("promise", []) for word in ("--never", query)]
+    return worker_check(directory, "psycopg", enqueue, options + promises, design["use"].split())
 
 
 def prepare_input(name: str, variant: str | None, directory: Path) -> Command:
@@ -206,67 +174,6 @@ def all_checks() -> dict[str, Preparation]:
 # Running a check
 
 
-@dataclass
-class Output:
-    """What one run of Rowlock has produced. The texts name no directory of this machine."""
-
-    code: int
-    cpu: float
-    json: str
-    errors: str
-    html: str
-    histories: str
-
-    def objects(self, kind: str) -> list[dict[str, Any]]:
-        objects = map(json.loads, self.json.splitlines())
-        return [each for each in objects if each["type"] == kind]
-
-
-def execute(command: Command, rowlock: Path, scratch: Path, timeout: float) -> Output:
-    path = [*command.path, rowlock.parent, os.environ["PATH"]]
-    variables = {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
-    variables |= VARIABLES | command.variables
-    variables |= {"PATH": os.pathsep.join(map(str, path)), "TMPDIR": str(scratch / "tmp")}
-    (scratch / "tmp").mkdir()
-    files = [scratch / name for name in ("output", "errors", "report.html", HISTORIES)]
-    subcommand, *rest = command.arguments
-    with files[0].open("w") as output, files[1].open("w") as errors:
-        process = subprocess.Popen(
-            [rowlock, subcommand, *OPTIONS, "--html", files[2], *rest],
-            cwd=command.directory,
-            env=variables,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=errors,
-        )
-    # After a gentler signal, Rowlock would report a verdict that the real time has decided.
-    timer = threading.Timer(timeout, process.kill)
-    timer.start()
-    _, status, usage = os.wait4(process.pid, 0)
-    timer.cancel()
-    process.returncode = os.waitstatus_to_exitcode(status)
-    cpu = usage.ru_utime + usage.ru_stime
-    if process.returncode < 0:
-        raise Failure(f"signal {-process.returncode} ended it after {cpu:.0f} CPU seconds")
-    texts = [file.read_text() if file.exists() else "" for file in files]
-    texts = [text.replace(str(scratch), "$SCRATCH").replace(str(ROOT), "$ROOT") for text in texts]
-    return Output(process.returncode, cpu, *texts)
-
-
-def text_report(output: Output) -> str:
-    """Joins the texts in the JSON. Rowlock prints only one format, and a second run costs twice."""
-    lines = [f"exit code {output.code}"]
-    for case in output.objects("case"):
-        lines += [case["found"], case.get("detail"), case.get("faults", {}).get("text")]
-        for row in case.get("faults", {}).get("rows", []):
-            lines += [f"note on {row['fault']}: {note}" for note in row.get("notes", {}).values()]
-        lines += [f"note: {note}" for note in case.get("notes", [])]
-        lines += case.get("explanation", [])
-        lines += [f"{key}: {case[key]}" for key in ("scope", "counts", "live") if key in case]
-    lines += ["\n" + each["text"] for each in output.objects("counterexample")]
-    return "".join(line + "\n" for line in lines if line)
-
-
 def describe_row(row: dict[str, Any]) -> str:
     """Describes a row of the table of guarantees. Its result precedes the first semicolon."""
     parts = [f"{row['result']}: {row['property']}" if "property" in row else row["result"]]
@@ -288,9 +195,7 @@ def digest(text: str) -> str:
 
 
 def summarize(name: str, output: Output) -> Result:
-    if len(output.objects("case")) != 1 or output.code in (2, 4, 5):
-        raise Failure(f"exit code {output.code}:\n{output.errors}")
-    (case,) = output.objects("case")
+    case = output.case()
     rows = case.get("faults", {}).get("rows", [])
     # A check with --only-series has no budget, so its transitions stand in for its steps.
     counts = case.get("counts", {})
@@ -328,25 +233,12 @@ def score(name: str, result: Result) -> str:
     return "wrong row"
 
 
-def keep_reports(stem: Path, output: Output) -> None:
-    stem.parent.mkdir(parents=True, exist_ok=True)
-    texts = {"txt": text_report(output), "jsonl": output.json, "html": output.html}
-    if output.histories:
-        texts["histories"] = output.histories
-    for extension, text in texts.items():
-        Path(f"{stem}.{extension}").write_text(text)
-
-
 # Two installations into one directory must not overlap.
 PREPARING = threading.Lock()
 
 
 def run(name: str, prepare: Preparation, args: argparse.Namespace) -> Result:
-    with tempfile.TemporaryDirectory(prefix="workers-") as temporary:
-        scratch = Path(temporary).resolve()
-        # If Rowlock runs as root, it starts a real server as another user.
-        scratch.chmod(0o755)
-        (scratch / "check").mkdir()
+    with scratch_directory() as scratch:
         with PREPARING:
             command = prepare(scratch / "check")
         if args.histories:
