@@ -81,7 +81,8 @@ LEASE = Worker(
         # Neither the claim nor a reaper takes a job that is `running` without a time of its claim.
         ({"claim": "status", "slips": ["retry-keeps-state"]}, "error", {"NEVER"}),
     ],
-    ids=str,
+    # Parallel runners must agree on the names, and the order of a set differs between processes.
+    ids=lambda value: str(sorted(value) if isinstance(value, set) else value),
 )
 def test_the_oracle_finds_the_outcomes_that_follow_from_the_design(changes, row, expected):
     sampler = Sampler(replace(LEASE, **changes))
