@@ -9,6 +9,7 @@ mod check;
 mod core_points;
 mod events;
 mod evidence;
+mod exits;
 mod failures;
 mod family;
 mod generated;

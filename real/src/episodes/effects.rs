@@ -112,7 +112,7 @@ impl Run<'_> {
                 // A call that only reads is no event.
                 held.retain(Option::is_some);
                 self.traits.has_call |= matches!(held.front(), Some(Some(Report::Call(..))));
-                self.instances[process].excuse.note_work();
+                self.instances[process].excuse.note_event();
                 self.execution.release_reports(process, 1)?;
             }
             Step::Timer => {
@@ -133,7 +133,6 @@ impl Run<'_> {
         command: Command,
         effects: &mut Effects,
     ) -> Result<(), Halt> {
-        let now = self.now();
         match command {
             Command::Start => {
                 self.record_named(worker, START_STEP);
@@ -161,7 +160,7 @@ impl Run<'_> {
                     self.record_action(worker, &ClientAction::Release(release, write.line));
                 }
                 if release != Release::Proceed {
-                    self.instances[worker].excuse.note_disconnect(now);
+                    self.instances[worker].excuse.note_fault();
                 }
                 self.feed(worker, Input::Release(release)).map(drop)
             }
@@ -230,7 +229,7 @@ impl Run<'_> {
             ..Instance::default()
         };
         if is_in_outage {
-            instance.excuse.note_disconnect(self.now());
+            instance.excuse.note_fault();
         }
         self.instances[process] = instance;
         self.forget_places(process);
@@ -249,9 +248,8 @@ impl Run<'_> {
             worker,
             &on_file.unwrap_or(ClientAction::Disrupt(disruption)),
         );
-        let now = self.now();
         let instance = &mut self.instances[worker];
-        instance.excuse.note_disruption(disruption, now);
+        instance.excuse.note_disruption(disruption);
         if disruption.ends_connections() {
             instance.holds_next_reply = false;
             instance.missed_polls = MissedPolls::default();
@@ -331,12 +329,10 @@ impl Run<'_> {
                 self.options.rewriter.as_ref().zip(result.error.as_ref())
                 && rewriter.excuses(error)
             {
-                instance.excuse.note_new_error();
+                instance.excuse.note_fault();
             }
+            instance.excuse.note_results(at, &result.replies);
             let replies = || result.replies.iter();
-            if replies().any(|reply| PlaceKind::of_result(reply) == PlaceKind::Write) {
-                instance.excuse.note_work();
-            }
             let tags = String::from_iter(
                 replies().map(|reply| format!("{} {} ", reply.tag, reply.affected)),
             );
@@ -351,7 +347,7 @@ impl Run<'_> {
             instance.missed_polls.note_reply(at, reply, self.round_time);
         }
         if self.execution.release_arrived_replies(at)? {
-            instance.excuse.note_disconnect(now);
+            instance.excuse.note_fault();
         }
         Ok(())
     }
@@ -360,8 +356,7 @@ impl Run<'_> {
     fn lose(&mut self, at: usize, loss: Loss) -> Result<Effects, Halt> {
         let error = DbError::connection_lost("the connection is lost");
         let process = self.execution.connections[at].process;
-        let now = self.now();
-        self.instances[process].excuse.note_disconnect(now);
+        self.instances[process].excuse.note_fault();
         let effects = match self.foreseen.take() {
             Some((_, effects)) => {
                 let event = &mut self.execution.events[self.log.steps.len()];
@@ -580,9 +575,9 @@ impl Run<'_> {
                 *unsent = Some(now);
                 if let Some(statement) = request.statement.as_ref().filter(|it| !it.is_ping()) {
                     let hash = timeless_hash(&statement.sql, statement.args.iter());
-                    instances[connection.process]
-                        .missed_polls
-                        .note_request(at, hash);
+                    let instance = &mut instances[connection.process];
+                    instance.missed_polls.note_request(at, hash);
+                    instance.excuse.note_request(at, &statement.sql);
                 }
             }
         }

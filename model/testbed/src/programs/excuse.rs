@@ -1,8 +1,18 @@
 //! Decides whether the exit of a worker may be due to an injected fault, such as a lost connection
 //! or a slow reply. Such an exit is treated like a crash, and not as a bug of the worker.
+//!
+//! No length of time ends an excuse, because a shutdown or a watchdog may take any time. An exit that needs a fault is
+//! a reaction to that fault, and one that needs none also occurs in the runs without a fault. A fault therefore excuses
+//! the worker until it exits.
+//!
+//! A slow reply is different. It only may have made the worker time out, and it also occurs without a fault, when a
+//! statement waits for a lock. Its excuse ends once the worker has taken and handled a later job, which a worker
+//! does not do while it shuts down.
 
-use rowlock_model::ErrorClass;
+use std::collections::{BTreeMap, BTreeSet};
+
 use rowlock_model::client_action::Disruption;
+use rowlock_model::{ErrorClass, QueryResult};
 
 /// A second in microseconds.
 const SECOND: i64 = 1_000_000;
@@ -10,29 +20,33 @@ const SECOND: i64 = 1_000_000;
 /// The shortest wait for a reply, in microseconds, that may make a program time out.
 pub const SHORTEST_TIMEOUT: i64 = SECOND;
 
-/// The time that a program has for shutting down after a fault, in microseconds. A program that
-/// still sends statements after that is not shutting down. Process managers allow 10 to 90 seconds.
-const SHUTDOWN_PERIOD: i64 = 90 * SECOND;
-
-/// The recent timeout and lost connection of a worker, if any, from which it has not recovered.
-/// While there is one, an exit of the worker is attributed to that fault, and is not reported as a
+/// The faults and the possible timeout to which an exit of a worker is attributed. Such an exit is not reported as a
 /// failure. All times are in microseconds since 1970.
 #[derive(Debug, Default)]
 pub struct Excuse {
-    timed_out_at: Option<i64>,
-    disconnected_at: Option<i64>,
-    /// Whether the worker has lost a connection, and has not shown since that it handles jobs again.
-    /// For example, a pool may hand out its broken connection only when the next job arrives.
-    is_in_doubt: bool,
+    has_met_fault: bool,
     /// Whether the worker has got `SIGTERM`, after which it may exit with any status.
     is_terminated: bool,
-    has_new_error: bool,
+    timeout: Option<Timeout>,
+}
+
+/// What a worker has done since it may have timed out.
+///
+/// It has taken a later job if a statement has first found nothing, and then returns a row. The statements that
+/// finish its earlier jobs or renew their leases find their rows from the beginning.
+#[derive(Debug, Default)]
+struct Timeout {
+    /// The outstanding statement of each session.
+    requests: BTreeMap<usize, String>,
+    /// The statements that have found nothing.
+    polls: BTreeSet<String>,
+    has_taken_job: bool,
 }
 
 impl Excuse {
     /// Returns whether an exit of the worker is attributed to a fault.
     pub fn applies(&self) -> bool {
-        self.timed_out_at.is_some() || self.is_in_doubt || self.is_terminated || self.has_new_error
+        self.has_met_fault || self.timeout.is_some()
     }
 
     /// Returns whether a process manager would start the worker again, now that it has exited. It would after a
@@ -42,30 +56,16 @@ impl Excuse {
         has_failed || self.is_terminated || (self.applies() && !ends_by_itself)
     }
 
-    /// Notes that the fix that is being tried has caused an error which the worker was not written to handle.
-    pub fn note_new_error(&mut self) {
-        self.has_new_error = true;
+    /// Notes that the worker has lost a connection, that its handler has failed, or that the fix which is being tried
+    /// has caused an error that the worker was not written to handle.
+    pub fn note_fault(&mut self) {
+        self.has_met_fault = true;
     }
 
-    /// Notes that a stage of an outage or of a shutdown has reached the worker at the time `now`.
-    pub fn note_disruption(&mut self, disruption: Disruption, now: i64) {
-        if disruption == Disruption::Terminate {
-            self.is_terminated = true;
-        } else {
-            self.note_disconnect(now);
-        }
-    }
-
-    /// Notes that the worker has lost a connection. A failure of its handler excuses an exit in the same way.
-    pub fn note_disconnect(&mut self, now: i64) {
-        self.disconnected_at = Some(now);
-        self.is_in_doubt = true;
-    }
-
-    /// Notes that the worker has reported an event, called a service or changed rows. That shows its
-    /// recovery, unless the worker may only be finishing its last job before it exits.
-    pub fn note_work(&mut self) {
-        self.is_in_doubt &= self.disconnected_at.is_some();
+    /// Notes that a stage of an outage or of a shutdown has reached the worker.
+    pub fn note_disruption(&mut self, disruption: Disruption) {
+        self.has_met_fault = true;
+        self.is_terminated |= disruption == Disruption::Terminate;
     }
 
     /// Notes that the request sent at `sent_at` is still unanswered at `now`. That counts as a
@@ -73,36 +73,79 @@ impl Excuse {
     /// have stopped waiting otherwise.
     pub fn note_wait(&mut self, sent_at: i64, timer_due: Option<i64>, now: i64) {
         if now - sent_at >= SHORTEST_TIMEOUT && timer_due.is_some_and(|due| due <= now) {
-            self.timed_out_at = Some(now);
+            self.timeout = Some(Timeout::default());
         }
     }
 
-    /// Updates the worker's recent faults with the reply to a request that was sent at `sent_at`. A
-    /// lost connection is a fault, and so is a cancellation or a contention error after a long
-    /// wait. A success clears the faults that preceded the request by at least `SHUTDOWN_PERIOD`.
+    /// Notes the `error` of a request that was sent at `sent_at`, if it has one. A lost connection is a fault, and a
+    /// cancellation or a contention error after a long wait is a timeout. An unrelated error is the more likely cause
+    /// of an exit than an earlier timeout.
     pub fn note_reply(&mut self, sent_at: i64, error: Option<ErrorClass>, now: i64) {
         match error {
-            None => {
-                let is_recent = |at: &i64| sent_at - at < SHUTDOWN_PERIOD;
-                self.timed_out_at = self.timed_out_at.filter(is_recent);
-                self.disconnected_at = self.disconnected_at.filter(is_recent);
-            }
-            Some(ErrorClass::ConnectionLost) => self.note_disconnect(now),
-            // "Current transaction is aborted" is only a consequence of an earlier error.
-            Some(ErrorClass::TransactionAborted) => {}
+            Some(ErrorClass::ConnectionLost) => self.note_fault(),
             Some(ErrorClass::Contention | ErrorClass::Cancelled)
                 if now - sent_at >= SHORTEST_TIMEOUT =>
             {
-                self.timed_out_at = Some(now);
+                self.timeout = Some(Timeout::default());
             }
-            Some(_) => self.timed_out_at = None,
+            // A shutdown cancels statements, and "current transaction is aborted" only follows an earlier error.
+            None | Some(ErrorClass::Cancelled | ErrorClass::TransactionAborted) => {}
+            Some(_) => self.timeout = None,
         }
+    }
+
+    /// Notes that the worker has sent `sql` on a session.
+    pub fn note_request(&mut self, session: usize, sql: &str) {
+        if let Some(timeout) = &mut self.timeout {
+            timeout.requests.insert(session, sql.to_owned());
+        }
+    }
+
+    /// Notes the `results` of the last request on a session.
+    pub fn note_results(&mut self, session: usize, results: &[QueryResult]) {
+        let Some(timeout) = &mut self.timeout else {
+            return;
+        };
+        let Some(sql) = timeout.requests.remove(&session) else {
+            return;
+        };
+        if results.iter().any(|result| !result.rows.is_empty()) {
+            timeout.has_taken_job |= timeout.polls.contains(&sql);
+        } else if results.iter().any(|result| !result.tag.is_empty()) {
+            // A request that only prepares a statement has no tag.
+            timeout.polls.insert(sql);
+        }
+    }
+
+    /// Notes that the worker has reported an event or called a service.
+    pub fn note_event(&mut self) {
+        self.timeout.take_if(|timeout| timeout.has_taken_job);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rowlock_model::{Row, Value};
+
     use super::*;
+
+    /// Continues with these steps. `!` is an event, and each letter is a statement, which returns a row if it is a capital.
+    fn play(excuse: &mut Excuse, steps: &str) {
+        for step in steps.chars() {
+            if step == '!' {
+                excuse.note_event();
+                continue;
+            }
+            let rows = step.is_uppercase().then(|| Row::from([Value::Int(1)]));
+            let result = QueryResult {
+                rows: rows.into_iter().collect(),
+                ..QueryResult::tag("SELECT")
+            };
+            excuse.note_request(0, &step.to_lowercase().to_string());
+            excuse.note_reply(3_600 * SECOND, None, 3_600 * SECOND);
+            excuse.note_results(0, &[result]);
+        }
+    }
 
     #[test]
     fn a_long_wait_excuses_only_a_program_whose_timer_is_due() {
@@ -118,22 +161,34 @@ mod tests {
     fn an_error_that_is_no_timeout_ends_the_excuse() {
         let mut excuse = Excuse::default();
         excuse.note_reply(0, Some(ErrorClass::Cancelled), 5 * SECOND);
+        excuse.note_reply(5 * SECOND, Some(ErrorClass::Cancelled), 5 * SECOND);
         assert!(excuse.applies());
         excuse.note_reply(0, Some(ErrorClass::Serialization), 5 * SECOND);
         assert!(!excuse.applies());
     }
 
     #[test]
-    fn a_program_that_handles_a_later_job_loses_its_excuse() {
+    fn only_a_later_job_ends_the_excuse_of_a_timeout() {
+        for (steps, applies) in [
+            ("cC!", false),
+            ("cC", true),
+            ("C!A!Ac!", true),
+            ("cHH!", true),
+        ] {
+            let mut excuse = Excuse::default();
+            play(&mut excuse, "c");
+            excuse.note_wait(0, Some(SECOND), SECOND);
+            play(&mut excuse, steps);
+            assert_eq!(excuse.applies(), applies, "{steps}");
+        }
+    }
+
+    #[test]
+    fn a_lost_connection_excuses_a_worker_that_still_takes_jobs() {
         let mut excuse = Excuse::default();
         excuse.note_reply(0, Some(ErrorClass::ConnectionLost), 0);
-        excuse.note_reply(SECOND, None, SECOND);
-        excuse.note_work();
+        play(&mut excuse, "cC!cC!");
         assert!(excuse.applies());
-        excuse.note_reply(SHUTDOWN_PERIOD, None, SHUTDOWN_PERIOD);
-        assert!(excuse.applies());
-        excuse.note_work();
-        assert!(!excuse.applies());
     }
 
     #[test]

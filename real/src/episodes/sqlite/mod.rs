@@ -25,7 +25,7 @@ use rowlock_model::{DbError, ErrorClass, Outcome, Row, TransactionStatus};
 use rowlock_oracle::Table;
 use rowlock_program::sqlite::{FileUse, Refusal, ScheduledFile, Stop, StopPlace};
 use rowlock_testbed::SeriesId;
-use rowlock_testbed::programs::Reply;
+use rowlock_testbed::programs::{Reply, SHORTEST_TIMEOUT};
 use rowlock_testbed::{Command, Commit, Effects, PlaceKind, RecordedTable, Session};
 
 use self::places::Places;
@@ -43,7 +43,7 @@ use crate::search::server::coverage::WriteLog;
 
 /// How long a lock must have been taken for "database is locked" to count as the effect of a fault. After a shorter
 /// time, the program would get that error in ordinary use too.
-const LONG_LOCK: Duration = Duration::from_secs(1);
+const LONG_LOCK: Duration = Duration::from_micros(SHORTEST_TIMEOUT.unsigned_abs());
 
 /// The number of steps for which a program is followed in order to [see how it opens its file](examine_file).
 const EXAMINED_STEPS: usize = 100;
@@ -468,9 +468,6 @@ impl Run<'_> {
         let excuse = &mut self.instances[process].excuse;
         if effects.connection.is_some() || effects.error.is_some() {
             excuse.note_reply(now, effects.error.as_ref().map(|error| error.class), now);
-        }
-        if effects.has_written {
-            excuse.note_work();
         }
         let Some(at) = effects.connection else {
             return;

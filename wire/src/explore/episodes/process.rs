@@ -14,7 +14,6 @@ use rowlock_explorer::runtime::{RequestOrigin, SimHost, SimSession};
 use rowlock_explorer::{Worker, output_tail};
 use rowlock_model::client_action::{ClientAction, Disruption, Release};
 use rowlock_model::program::{CALL_STEP, WAKE_STEP};
-use rowlock_model::sql_text::Verb;
 use rowlock_model::{Host, Session, Value};
 use rowlock_program::{EventWrite, Exit, Program};
 use rowlock_testbed::programs::Transaction;
@@ -24,7 +23,7 @@ use super::commits;
 use super::history::{Histories, Input, StepId};
 use crate::explore::calls::RecordedCall;
 use crate::explore::process::{Ended, end_added_transactions, report, rewritten, send};
-use crate::explore::requests::listens;
+use crate::explore::requests::{listens, sql_of};
 use crate::explore::seeds::instance_number;
 use crate::explore::waiting::{cut_off, notification};
 
@@ -79,7 +78,7 @@ pub(super) async fn work(
     let disruption = host.await_start().await;
     let mut excuse = Excuse::default();
     if let Some(disruption) = disruption {
-        excuse.note_disruption(disruption, host.tick(0));
+        excuse.note_disruption(disruption);
     }
     let client = histories.borrow().client.clone();
     let instance = instance_number(host, &client.name);
@@ -242,7 +241,7 @@ async fn follow(
             host.note_unhandled_signal();
         }
         if !behavior.events.is_empty() || !behavior.calls.is_empty() {
-            excuse.note_work();
+            excuse.note_event();
         }
         // The end of a connection in an outage rolls its transaction back.
         if !matches!(step.input, Input::Disruption(_)) {
@@ -263,6 +262,7 @@ async fn follow(
         for (at, request) in &behavior.requests {
             listening.extend(listens(request).then_some(*at));
             sent_at.insert(*at, since);
+            excuse.note_request(*at, sql_of(request));
             if producer.is_some() {
                 requests.insert(*at, request.clone());
             }
@@ -284,7 +284,7 @@ async fn follow(
             if let Some(write) = &step.stopped_event {
                 let release = await_release(host, write).await;
                 if release != Release::Proceed {
-                    excuse.note_disconnect(host.tick(0));
+                    excuse.note_fault();
                 }
                 break (Input::Release(release), None);
             }
@@ -364,7 +364,7 @@ async fn follow(
                     break (Input::Notification(at, reply), None);
                 }
                 Arrival::Disruption(disruption) => {
-                    excuse.note_disruption(disruption, now);
+                    excuse.note_disruption(disruption);
                     if disruption.ends_connections() {
                         histories.borrow_mut().has_outage = true;
                         // The scheduler now terminates the sessions that have a request. The program
@@ -391,14 +391,11 @@ async fn follow(
             if let (Some(rewriter), Some(error)) = (&rewriter, reply.response.error())
                 && rewriter.excuses(error)
             {
-                excuse.note_new_error();
+                excuse.note_fault();
             }
             let error = reply.response.error().map(|error| error.class);
             excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
-            let mut results = reply.response.replies().iter();
-            if results.any(|result| Verb::of_tag(&result.tag).is_write() && result.affected > 0) {
-                excuse.note_work();
-            }
+            excuse.note_results(at, reply.response.replies());
             if let Some(producer) = &mut producer
                 && let Some(request) = requests.remove(&at)
             {

@@ -1,0 +1,82 @@
+//! Exits of workers, which are either reactions to a fault or failures.
+
+use std::time::Duration;
+
+use rowlock_model::fault::FaultKind::{Delay, Drop};
+use rowlock_scripted::Process;
+use rowlock_scripted::postgres::{Connection, Error};
+
+use crate::check::{Check, Outcome};
+use crate::poller::{DELETE, finish, ids, lease, queue, queue_with, report_handled, run, sleep};
+
+/// The slow statement lasts longer than a tick, so it could have caused a timeout. The exit follows within a minute.
+#[test]
+fn a_slow_statement_does_not_excuse_an_exit_after_a_later_job() {
+    async fn main(process: Process) -> Outcome {
+        let ticker = process.clone();
+        process.spawn(async move {
+            loop {
+                sleep(&ticker, 5.0).await;
+            }
+        });
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "SELECT pg_sleep(6)").await?;
+            let start = process.monotonic_clock();
+            while process.monotonic_clock() - start < Duration::from_secs(30) {
+                if let Some(job) = ids(db, &lease("5 minutes", 1), &[]).await?.pop() {
+                    finish(&process, db, job).await?;
+                    return Err(Error::Io);
+                }
+                sleep(&process, 5.0).await;
+            }
+        }
+    }
+    let report = queue().workers(main).first_series().run();
+    report.assert_fails("none: violated: failed");
+}
+
+/// Returns the check of a worker that gives up after a timeout or an error. It then sends heartbeats for five minutes
+/// before it exits.
+fn shutting_down_slowly() -> Check {
+    async fn work(process: &Process) -> Outcome {
+        let limit = Duration::from_secs(10);
+        let db = &mut Connection::open(process).await?;
+        let claim = lease("30 seconds", 1);
+        loop {
+            let jobs = process.timeout(limit, ids(db, &claim, &[])).await;
+            for job in jobs.ok_or(Error::Io)?? {
+                report_handled(process, job);
+                let result = process.timeout(limit, db.execute(DELETE, &[&job])).await;
+                result.ok_or(Error::Io)??;
+            }
+            sleep(process, 5.0).await;
+        }
+    }
+    let check = queue_with("CREATE TABLE heartbeat AS SELECT now() AS at");
+    check.workers(|process| async move {
+        let result = work(&process).await;
+        let db = &mut Connection::open(&process).await?;
+        for _ in 0..5 {
+            sleep(&process, 60.0).await;
+            run(db, "UPDATE heartbeat SET at = now()").await?;
+        }
+        result
+    })
+}
+
+#[test]
+fn a_slow_shutdown_after_a_timeout_is_no_failure() {
+    let report = shutting_down_slowly().max_delay("1min").sweep(Delay).run();
+    report
+        .assert_passes("none: once; delay: twice")
+        .assert_says("a worker exited, so your deployment must restart it");
+}
+
+#[test]
+fn a_slow_shutdown_after_a_lost_connection_is_no_failure() {
+    let report = shutting_down_slowly().sweep(Drop).run();
+    report
+        .assert_passes("none: once; drop: twice")
+        .assert_says("a worker exited, so your deployment must restart it");
+}
