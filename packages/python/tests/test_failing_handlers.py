@@ -23,6 +23,11 @@ def flushes(line):
     with open(PATH, "a") as events:
         print(line, file=events, flush=True)
 
+EVENTS = open(PATH, "a")
+
+def buffers(line):
+    print(line, file=EVENTS, flush=True)
+
 def ignores(line):
     open(PATH, "a").write(line)
 
@@ -59,6 +64,8 @@ with psycopg.connect(os.environ["DATABASE_URL"]) as db:
     [
         # The file still has the line in its buffer when it is closed, and must not deliver it.
         ("error", "flushes", 0, "error recorded, not retried"),
+        # This file stays open, and delivers the line with that of the next job.
+        ("error", "buffers", 0, "error recorded, not retried"),
         ("error", "retries", 0, "error retried"),
         ("error", "ignores", 1, "in Python, `Path("),
         ("crash", "forks", 1, "the child process that runs its handler is killed"),

@@ -201,16 +201,121 @@ fn a_counter_of_errors_does_not_account_for_the_job() {
         .assert_says("a job was acknowledged as usual although its handler had failed");
 }
 
-/// Returns the check of a worker that inserts a row for each attempt after its claim. If the handler fails, the
-/// job stays claimed, and the attempt gets the state `on_error`.
-fn logging_attempts(on_error: &'static str) -> Check {
+#[test]
+fn an_inserted_counter_does_not_account_for_the_job() {
+    let report = |sql| {
+        let check = queue_with("CREATE TABLE errors (at timestamptz DEFAULT now(), n int)");
+        Worker::new(OnError::Send(sql))
+            .add_to(check)
+            .sweep(Error)
+            .run()
+    };
+    report("WITH counted AS (INSERT INTO errors (n) VALUES (1)) DELETE FROM job WHERE id = $1")
+        .assert_fails("none: once; error: NEVER");
+    // The first job that fails happens to have this number.
+    report("WITH counted AS (INSERT INTO errors (n) VALUES (2)) DELETE FROM job WHERE id = $1")
+        .assert_says("error unknown")
+        .assert_says("its rows do not show whether the failure is recorded");
+}
+
+/// Returns the check of a worker whose claim gives a job the state `step 1000`.
+fn with_states(on_error: &'static str) -> Check {
+    let worker = Worker {
+        claim: claim("state = 'step 1000', owner = 'me'", "state = 'ready'", 1),
+        ..Worker::new(OnError::Send(on_error))
+    };
+    worker.add_to(queue_with("ALTER TABLE job ADD state text DEFAULT 'ready'"))
+}
+
+#[test]
+fn a_state_can_have_a_large_number() {
+    let check = with_states("UPDATE job SET state = 'step 2000' WHERE id = $1");
+    let report = check.sweep(Error).run();
+    report.assert_passes("none: once; error: recorded, not retried");
+}
+
+#[test]
+fn a_retry_that_keeps_the_running_state_loses_the_job() {
+    let check = with_states("UPDATE job SET owner = NULL, due = now() WHERE id = $1");
+    let report = check.sweep(Error).run();
+    report.assert_fails("none: once; error: NEVER");
+}
+
+#[test]
+fn a_late_acknowledgment_discards_a_failed_job() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for job in ids(db, &lease("7 days", 1), &[]).await? {
+                let _ = process.try_report(format!("job {job} handled")).await;
+                sleep(&process, 120.0).await;
+                db.execute(DELETE, &[&job]).await?;
+            }
+            sleep(&process, 5.0).await;
+        }
+    }
+    let report = queue().workers(main).sweep(Error).run();
+    report
+        .assert_fails("none: once; error: NEVER")
+        .assert_says("a job was acknowledged as usual although its handler had failed");
+}
+
+/// Returns the check of a worker that keeps the line whose write has failed, and writes it with its next event. It
+/// reports `other_event` after each poll, if there is one.
+fn buffering(other_event: Option<&'static str>) -> Check {
+    queue().workers(move |process| async move {
+        let db = &mut Connection::open(&process).await?;
+        let mut buffer = Vec::new();
+        loop {
+            let jobs = ids(db, &lease("30 seconds", 1), &[]).await?;
+            if !jobs.is_empty() || other_event.is_some() {
+                buffer
+                    .drain(..)
+                    .for_each(|line: String| process.report(line));
+            }
+            other_event.inspect(|line| process.report(*line));
+            for job in jobs {
+                let line = format!("job {job} handled");
+                let result = process.try_report(line.clone()).await;
+                buffer.extend(result.is_err().then_some(line));
+                let sql = if result.is_ok() { DELETE } else { BURY };
+                db.execute(sql, &[&job]).await?;
+            }
+            sleep(&process, 5.0).await;
+        }
+    })
+}
+
+#[test]
+fn a_line_that_is_written_with_the_next_job_is_no_retry() {
+    let report = buffering(None).sweep(Error).run();
+    report.assert_passes("none: once; error: recorded, not retried");
+}
+
+#[test]
+fn a_line_that_is_written_with_another_event_is_no_retry() {
+    let report = buffering(Some("polled")).sweep(Error).run();
+    report
+        .assert_says("error unknown")
+        .assert_says("open the file anew for each of them");
+}
+
+/// Returns the check of a worker that inserts a row for each attempt, before its claim if `is_early` and otherwise
+/// after it. If the handler fails, the job stays claimed, and the attempt gets the state `on_error`.
+fn logging_attempts(on_error: &'static str, is_early: bool) -> Check {
     let check = queue_with("CREATE TABLE attempt (job int, state text)");
     check.workers(move |process| async move {
         let db = &mut Connection::open(&process).await?;
         loop {
+            if is_early {
+                let begin = "INSERT INTO attempt SELECT id, 'running' FROM job WHERE owner IS NULL";
+                run(db, begin).await?;
+            }
             for job in ids(db, &claim("owner = 'me'", "owner IS NULL", 1), &[]).await? {
-                db.execute("INSERT INTO attempt VALUES ($1, 'running')", &[&job])
-                    .await?;
+                if !is_early {
+                    db.execute("INSERT INTO attempt VALUES ($1, 'running')", &[&job])
+                        .await?;
+                }
                 let result = process.try_report(format!("job {job} handled")).await;
                 let state = if result.is_ok() { "ended" } else { on_error };
                 let end = format!("UPDATE attempt SET state = '{state}' WHERE job = $1");
@@ -226,14 +331,20 @@ fn logging_attempts(on_error: &'static str) -> Check {
 
 #[test]
 fn the_row_of_an_attempt_accounts_for_the_job_if_it_shows_the_failure() {
-    logging_attempts("failed")
+    logging_attempts("failed", false)
         .sweep(Error)
         .run()
         .assert_passes("none: once; error: recorded, not retried");
-    logging_attempts("ended")
+    logging_attempts("ended", false)
         .sweep(Error)
         .run()
         .assert_fails("none: once; error: NEVER");
+}
+
+#[test]
+fn the_row_of_an_attempt_can_precede_the_claim() {
+    let report = logging_attempts("failed", true).sweep(Error).run();
+    report.assert_passes("none: once; error: recorded, not retried");
 }
 
 /// The query cannot tell a recorded failure from a lost job.

@@ -29,7 +29,7 @@ use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::verdict::Bounds;
 
 pub(crate) use self::control::ControlResult;
-pub(crate) use self::failure::{Aftermath, is_shared_failure};
+pub(crate) use self::failure::{Account, Aftermath, is_retried, is_shared_failure};
 pub(crate) use self::judgment::{Control, Finding, Judgment, Stall, Unknown};
 pub(crate) use self::places::Places;
 pub(crate) use self::tally::Tally;

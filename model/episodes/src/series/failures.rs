@@ -13,14 +13,13 @@ use crate::catalog::AimedFault;
 use crate::catalog::failure::Retry;
 use crate::catalog::sweep::BATCH_JOBS;
 use crate::history::Strike;
-use crate::judge::{Aftermath, Judgment, Unknown, is_shared_failure};
+use crate::judge::{Account, Aftermath, Judgment, Unknown, is_retried, is_shared_failure};
 use crate::plan::{Action, Plan};
 use crate::time::SETTLING;
 
 /// The findings about a job whose handler has failed.
 struct Examination {
-    /// The outcome, or `None` if the job must be retried, because nothing accounts for it.
-    outcome: Option<FailureOutcome>,
+    account: Account,
     /// Whether the workers are known to continue with later jobs.
     takes_later_jobs: bool,
 }
@@ -39,7 +38,10 @@ impl SeriesRun<'_> {
             return Ok(());
         }
         let examination = self.examine_failure(kind)?;
-        let mut outcome = examination.outcome;
+        if self.note_doubt(kind, examination.account.doubt) {
+            return Ok(());
+        }
+        let mut outcome = examination.account.outcome;
         if outcome == Some(FailureOutcome::TreatedAsSuccess) && self.series.names_faults {
             self.note_outcome(kind, FailureOutcome::TreatedAsSuccess);
             outcome = None;
@@ -63,6 +65,8 @@ impl SeriesRun<'_> {
             }
             FailureOutcome::Recorded | FailureOutcome::NotRetried => {
                 self.play_batch_without_retry(aimed)?;
+                let entries = self.judge.history().entries();
+                self.note_doubt(kind, examination.account.doubt_after(entries));
                 // A later job could have the same key as the failed one, and rightly wait behind it.
                 self.is_open = false;
             }
@@ -102,25 +106,25 @@ impl SeriesRun<'_> {
     /// a run without the failure becomes the current one.
     fn examine_failure(&mut self, kind: FaultKind) -> Result<Examination, Halt> {
         let summary = self.judge.summary();
-        let Some((worker, line)) = summary.exempt.last().cloned() else {
+        let Some(&(worker, _)) = summary.exempt.last() else {
             return Ok(Examination {
-                outcome: Some(FailureOutcome::Retried),
+                account: Account::of_handled(self.judge.history().entries()),
                 takes_later_jobs: true,
             });
         };
         let number = summary.number;
         let mut plans = summary.plans.clone();
-        let aftermath = Aftermath::of(self.judge.history().last_episodes(1));
+        let aftermath = Aftermath::of(self.judge.history().entries());
         let takes_later_jobs = self.takes_later_job(worker, kind)?;
         // A queue that handles the job as soon as another arrives had meant to retry it, but has set no timer.
         let summary = self.judge.summary();
         let is_overdue = takes_later_jobs
-            && summary.handled.contains(&line)
+            && is_retried(self.judge.history().entries())
             && !summary.episode.has_planned_crash;
 
         if let Some(last) = plans.last_mut() {
             *last = last.without_faults();
-            last.settling.micros = SETTLING;
+            last.settling.micros = aftermath.comparison_micros();
         }
         // With the same start, the two runs have the same generated names and IDs.
         self.runner.testbed.forget();
@@ -128,9 +132,10 @@ impl SeriesRun<'_> {
         let judgment = self.rerun(&plans)?;
         self.resolve(judgment)?;
         self.is_open = true;
-        let success = Aftermath::of(self.judge.history().last_episodes(1));
+        let success = Aftermath::of(self.judge.history().entries());
+        let account = (!is_overdue).then(|| aftermath.compare(&success));
         Ok(Examination {
-            outcome: aftermath.compare(&success).filter(|_| !is_overdue),
+            account: account.unwrap_or_default(),
             takes_later_jobs,
         })
     }
@@ -153,6 +158,17 @@ impl SeriesRun<'_> {
             Err(halt) => return Err(halt),
         }
         Ok(false)
+    }
+
+    /// Makes the row of `kind` unknown and ends the run, if there is a `doubt`. Returns whether there is one.
+    fn note_doubt(&mut self, kind: FaultKind, doubt: Option<&str>) -> bool {
+        if let Some(text) = doubt {
+            let row = self.judge.tally.faults.row(Some(kind));
+            row.add_note(RowNote::IgnoredFailure, text.to_owned());
+            self.strike = Strike::Hit;
+            self.is_open = false;
+        }
+        doubt.is_some()
     }
 
     fn note_outcome(&mut self, kind: FaultKind, outcome: FailureOutcome) {
@@ -215,7 +231,7 @@ impl SeriesRun<'_> {
         last.rules.extend(Retry::Awaited.rule());
         let is_accounted = matches!(self.rerun_saved(&lenient)?, Judgment::Passed)
             && matches!(
-                self.examine_failure(fault.kind())?.outcome,
+                self.examine_failure(fault.kind())?.account.outcome,
                 Some(FailureOutcome::Recorded | FailureOutcome::NotRetried)
             );
         if !is_accounted {
