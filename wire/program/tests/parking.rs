@@ -260,6 +260,76 @@ stream.recv(1)";
 }
 
 #[test]
+fn a_receive_outlasts_changes_to_its_descriptor_by_another_thread() {
+    for change in [
+        "os.close(number)",
+        "os.closerange(number, number + 1)",
+        "os.dup2(0, number)",
+        "os.set_blocking(number, False)",
+    ] {
+        let script = format!(
+            "
+ours, theirs = socket.socketpair()
+number = ours.fileno()
+threading.Thread(target=lambda: say(ours.recv(9).decode())).start()
+stream.recv(1)
+{change}
+stream.recv(1)
+theirs.send(b'late')
+stream.recv(1)"
+        );
+        let Some(mut instance) = python(&script) else {
+            return;
+        };
+        assert_eq!(answer(&mut instance, BYTE), "", "{change}");
+        assert_eq!(answer(&mut instance, BYTE), "late", "{change}");
+    }
+}
+
+#[test]
+fn threads_that_wait_for_their_own_connections_are_parked() {
+    let script = "
+def echo(own, wait):
+    while wait(own): say(own.recv(1).decode())
+waits = lambda own: True, lambda own: poller(own).poll(60_000), lambda own: poller(own).poll()
+for wait in waits:
+    own = socket.create_connection(stream.getpeername())
+    threading.Thread(target=echo, args=[own, wait]).start()
+time.sleep(60)";
+    let Some(mut instance) = python(script) else {
+        return;
+    };
+    for connection in [1, 3, 2, 2, 1, 1, 3] {
+        let input = Input::Send(ConnectionId(connection), b"x");
+        assert_eq!(answer(&mut instance, input), "x");
+        assert!(!can_watch_descriptors() || parked_threads(&instance) == 4);
+    }
+}
+
+/// See `SO_RCVTIMEO` in socket(7), and the errors of recv(2).
+#[test]
+fn a_receive_that_would_not_wait_for_data_is_not_parked() {
+    let script = "
+import errno, struct
+threading.Thread(target=time.sleep, args=[60]).start()
+def error(receiver, flags=0):
+    try: receiver.recv(1, flags)
+    except OSError as error: return errno.errorcode[error.errno]
+timed, nonblocking = socket.socketpair()
+stream.recv(1)
+errors = [error(timed, socket.MSG_DONTWAIT), error(socket.create_server(('127.0.0.1', 0)))]
+nonblocking.setblocking(False)
+say(errors + [error(nonblocking)])
+timed.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack('ll', 3600, 0))
+timed.recv(1)";
+    if let Some(mut instance) = python(script) {
+        let errors = answer(&mut instance, BYTE);
+        assert_eq!(errors, "['EAGAIN', 'ENOTCONN', 'EAGAIN']");
+        assert_eq!(parked_threads(&instance), 1);
+    }
+}
+
+#[test]
 fn a_blocked_signal_ends_a_wait_for_a_signalfd() {
     let script = "
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
@@ -320,7 +390,8 @@ fn a_process_that_is_killing_its_parked_threads_is_not_idle() {
 #[test]
 fn a_parked_thread_notices_a_write_by_another_process() {
     // The supervisor polls by itself only if it knows that no other thread runs.
-    for setup in ["", "threading.Thread(target=stream.recv, args=[1]).start()"] {
+    let reader = "threading.Thread(target=os.read, args=[stream.fileno(), 1]).start()";
+    for setup in ["", reader] {
         let directory = tempfile::tempdir().unwrap();
         let pipe = directory.path().join("pipe");
         let script = format!(

@@ -6,7 +6,8 @@
 //! signal is pending. Letting it do so earlier is harmless, since the thread then sleeps as usual.
 //!
 //! A thread is parked only if the supervisor [sees](State::sees_all_wakeups) everything else that could end
-//! its wait. The parked threads are checked:
+//! its wait. A thread that [takes turns](super::turns) stops at all of its calls, and is therefore also parked at a
+//! blocking `recv`. The parked threads are checked:
 //!
 //! * after each stop of any thread;
 //! * all the time, while the other threads are [known to sleep](super::sleepers), because the tracer then
@@ -20,18 +21,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::libc;
+use nix::sys::ptrace;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd};
 
 use super::arch::{Registers, calls};
-use super::readiness::{Watch, Watcher, is_any_readable};
+use super::readiness::{Siblings, Watch, Watcher, is_any_readable};
 use super::time::has_no_timeout;
-use super::tracer::{OnExit, State, Thread};
+use super::tracer::{Call, OnExit, State, Thread};
 use crate::sys;
 
 /// How long the tracer polls before it looks for the effects of a signal from another process.
 const LONGEST_POLL: Duration = Duration::from_millis(100);
+
+/// How long the tracer sleeps between two looks at a thread that is about to begin its wait.
+const SHORTEST_SLEEP: Duration = Duration::from_micros(20);
+
+/// `PTRACE_EVENTMSG_SYSCALL_ENTRY`, which tells the stop at the entry of a call from that at its exit.
+const ENTRY_MESSAGE: libc::c_long = 1;
 
 /// A thread that has stopped at the entry of an intercepted system call.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +53,19 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Returns the entry of a `recv`, if a thread with these registers has stopped there. The filter does not intercept
+    /// that call.
+    pub(super) fn of_receive(registers: Registers) -> Option<Entry> {
+        let call = registers.call();
+        let is_entry =
+            call.number == libc::SYS_recvfrom && ptrace::getevent(call.tid) == Ok(ENTRY_MESSAGE);
+        is_entry.then_some(Entry {
+            original: registers,
+            changed: registers,
+            is_applied: true,
+        })
+    }
+
     /// Gives the thread the changed registers, unless it has them.
     pub(super) fn apply(&mut self) {
         if !std::mem::replace(&mut self.is_applied, true) {
@@ -128,6 +149,13 @@ pub(super) fn create_eventfd() -> io::Result<Arc<OwnedFd>> {
     Ok(Arc::new(eventfd(0, flags)?))
 }
 
+/// Returns whether a thread is running or waits for a disk, as opposed to being asleep, stopped or gone.
+fn is_runnable(tid: Pid) -> bool {
+    let stat = std::fs::read(format!("/proc/{tid}/task/{tid}/stat")).unwrap_or_default();
+    let after_name = stat.rsplit(|byte| *byte == b')').next();
+    matches!(after_name, Some([b' ', b'R' | b'D', ..]))
+}
+
 /// Makes an eventfd readable.
 pub(super) fn ring(eventfd: &OwnedFd) {
     let _ = rustix::io::write(eventfd, &1_u64.to_ne_bytes());
@@ -141,6 +169,21 @@ impl Parking {
     /// Forgets a thread that has ended.
     pub(super) fn forget(&mut self, tid: Pid) {
         self.threads.remove(&tid);
+    }
+
+    /// Returns the threads whose waits would end at once, among those that `is_wanted` accepts.
+    fn ready(&self, is_wanted: impl Fn(&Pid) -> bool) -> Vec<Pid> {
+        let wanted = self.threads.iter().filter(|(tid, _)| is_wanted(tid));
+        let watched = wanted.filter_map(|(tid, it)| Some((*tid, it.watch.descriptor.as_ref()?)));
+        let watched = watched.map(|(tid, it)| (tid, PollFd::new(it, PollFlags::IN)));
+        let (threads, mut all): (Vec<_>, Vec<_>) = watched.unzip();
+        if all.is_empty() || !is_any_readable(&mut all, Duration::ZERO) {
+            return Vec::new();
+        }
+        let has_failed = all.iter().all(|it| it.revents().is_empty());
+        let results = threads.into_iter().zip(&all);
+        let ready = results.filter(|(_, result)| has_failed || !result.revents().is_empty());
+        ready.map(|(tid, _)| tid).collect()
     }
 
     pub(super) fn is_polling(&self) -> bool {
@@ -181,16 +224,20 @@ impl State {
         let is_wait = match thread.pending {
             Some((_, OnExit::EndWait(wait))) => !wait.is_pause,
             Some(_) => false,
-            None => has_no_timeout(&call),
+            None => has_no_timeout(&call) || call.number == libc::SYS_recvfrom,
         };
         if !is_wait || !self.may_park() {
             return false;
         }
-        let is_alone = self.threads.len() == 1;
+        let siblings = match self.threads.len() {
+            1 => Siblings::None,
+            _ if self.threads.values().all(Thread::takes_turns) => Siblings::TakeTurns,
+            _ => Siblings::Free,
+        };
         let watcher = &mut self.parking.watcher;
         watcher.take_if(|it| it.process != thread.process);
         let watcher = watcher.get_or_insert_with(|| Watcher::new(thread.process));
-        let Some(watch) = watcher.watch(&call, is_alone) else {
+        let Some(watch) = watcher.watch(&call, siblings) else {
             return false;
         };
         let parked = Parked { entry, watch };
@@ -212,14 +259,17 @@ impl State {
 
     /// Returns whether every parked thread must stay so. Any thread of this process may ask.
     pub(super) fn are_parked_threads_blocked(&self) -> bool {
-        let is_blocked = |(tid, parked): (&Pid, &Parked)| {
-            !self.threads[tid].has_expired_wait() && !parked.watch.is_ready()
-        };
         let Parking {
             threads, signals, ..
         } = &self.parking;
-        signals.is_empty()
-            && (threads.is_empty() || self.may_park() && threads.iter().all(is_blocked))
+        let are_blocked = || {
+            self.may_park()
+                && !threads
+                    .keys()
+                    .any(|tid| self.threads[tid].has_expired_wait())
+                && self.parking.ready(|_| true).is_empty()
+        };
+        signals.is_empty() && (threads.is_empty() || are_blocked())
     }
 
     /// Returns whether some threads are parked, and all others are known to sleep.
@@ -256,7 +306,26 @@ impl State {
     /// Lets all parked threads make their calls.
     pub(super) fn release_all(&mut self) {
         while let Some((tid, parked)) = self.parking.threads.pop_first() {
-            self.release(tid, parked, Release::Uncertain);
+            self.hand_to_kernel(tid, parked);
+        }
+    }
+
+    /// Lets the parked threads begin their waits in the kernel, if `call` would otherwise disturb those. The thread
+    /// that makes the call must not have been resumed yet.
+    pub(super) fn release_before(&mut self, call: &Call) {
+        let parked = &mut self.parking.threads;
+        let disturbed = parked.extract_if(.., |_, it| it.watch.is_disturbed_by(call));
+        for (tid, parked) in Vec::from_iter(disturbed) {
+            self.hand_to_kernel(tid, parked);
+        }
+    }
+
+    /// Lets a parked thread make its call. If the thread takes turns, this returns only once it sleeps or has stopped
+    /// again, so that it meets whatever happens next as if it had never been parked.
+    fn hand_to_kernel(&mut self, tid: Pid, parked: Parked) {
+        self.release(tid, parked, Release::Uncertain);
+        while self.threads[&tid].takes_turns() && is_runnable(tid) {
+            std::thread::sleep(SHORTEST_SLEEP);
         }
     }
 
@@ -275,18 +344,21 @@ impl State {
         let may_poll = self.may_poll();
         let may_have_signal =
             self.turn.sleepers.has_had_signal() || matches!(occasion, Occasion::Silence);
-        let is_ready = |tid: &Pid, parked: &Parked| match occasion {
-            Occasion::Ready(threads) => threads.contains(tid),
+        // A signalfd is ready only for the process that has the signal, and a poll by this
+        // one would make `epoll` forget it. So the signals come first.
+        let parked = self.parking.threads.keys();
+        let has_signal = |tid: &Pid| may_have_signal && sys::has_pending_signal(*tid);
+        let signaled = Vec::from_iter(parked.clone().copied().filter(has_signal));
+        let ready = match occasion {
+            Occasion::Ready(threads) => threads.clone(),
             // The next poll will show it.
-            _ if may_poll => false,
-            _ => parked.watch.is_ready(),
+            _ if may_poll => Vec::new(),
+            _ => self.parking.ready(|tid| !signaled.contains(tid)),
         };
-        let reason = |(tid, parked): (&Pid, &Parked)| {
-            // A signalfd is ready only for the process that has the signal, and a poll by this
-            // one would make `epoll` forget it. So the signals come first.
-            let reason = if may_have_signal && sys::has_pending_signal(*tid) {
+        let reason = |tid: &Pid| {
+            let reason = if signaled.contains(tid) {
                 Release::Uncertain
-            } else if is_ready(tid, parked) {
+            } else if ready.contains(tid) {
                 Release::Event
             } else {
                 let has_expired = self.threads[tid].has_expired_wait();
@@ -294,7 +366,7 @@ impl State {
             };
             Some((*tid, reason))
         };
-        let woken = Vec::from_iter(self.parking.threads.iter().filter_map(reason));
+        let woken = Vec::from_iter(parked.filter_map(reason));
         let is_only_one = woken.len() == 1 && may_poll;
         for (tid, mut reason) in woken {
             if reason == Release::Event && !is_only_one {
@@ -310,6 +382,9 @@ impl State {
         let mut entry = parked.entry;
         let mut registers = entry.original;
         self.turn.sleepers.remove(tid);
+        if reason == Release::Event {
+            self.give_turn_to_only_woken(tid);
+        }
         let thread = self.thread(tid);
         if let Some((call, OnExit::EndWait(wait))) = thread.pending {
             // The other calls report the real time that has passed.

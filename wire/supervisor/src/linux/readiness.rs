@@ -9,10 +9,13 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
+use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
+use nix::sys::socket::{SockaddrStorage, getpeername, getsockopt, sockopt};
+use nix::sys::time::TimeVal;
 use nix::unistd::Pid;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{PollFd, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
@@ -23,8 +26,8 @@ use crate::{can_spare_descriptor, sys};
 /// The most descriptors that are watched for one wait. Each costs three system calls.
 const DESCRIPTORS_MAX: usize = 16;
 
-/// The number of watches that are kept for later waits.
-const RECENT_WATCHES: usize = 4;
+/// The number of watches that are kept for later waits. Each thread of a worker may have its own connection.
+const RECENT_WATCHES: usize = 16;
 
 /// The size of `struct pollfd`, and the offset of its field `revents`.
 const POLLFD_BYTES: usize = 8;
@@ -48,25 +51,36 @@ pub(super) fn begin_spawning() -> RwLockReadGuard<'static, ()> {
 pub(super) struct Watch {
     /// An `epoll` instance that is readable whenever the wait would end.
     pub(super) descriptor: Option<Arc<OwnedFd>>,
+    /// The descriptors of the program for which the thread waits.
+    awaited: Vec<RawFd>,
     /// The address and the content of an array of `pollfd` after a timeout, if that changes it.
     pub(super) cleared_events: Option<(u64, Vec<u8>)>,
 }
 
 impl Watch {
-    fn on(descriptor: Arc<OwnedFd>) -> Watch {
-        Watch {
-            descriptor: Some(descriptor),
-            cleared_events: None,
+    /// Returns whether `call`, made by another thread, may close or reconfigure an awaited descriptor. That has no
+    /// effect on a wait which the kernel has begun.
+    pub(super) fn is_disturbed_by(&self, call: &Call) -> bool {
+        let is_awaited = |at: usize| self.awaited.contains(&(call.args[at] as RawFd));
+        match call.number {
+            libc::SYS_close | libc::SYS_fcntl | libc::SYS_ioctl | libc::SYS_setsockopt => {
+                is_awaited(0)
+            }
+            calls::SYS_dup2 | libc::SYS_dup3 => is_awaited(1),
+            libc::SYS_close_range => !self.awaited.is_empty(),
+            _ => false,
         }
     }
+}
 
-    /// Returns whether the wait would end at once.
-    pub(super) fn is_ready(&self) -> bool {
-        self.descriptor.as_ref().is_some_and(|descriptor| {
-            let mut only = [PollFd::new(descriptor, PollFlags::IN)];
-            is_any_readable(&mut only, Duration::ZERO)
-        })
-    }
+/// The other threads in the process of a thread that waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Siblings {
+    None,
+    /// They stop at every system call.
+    TakeTurns,
+    /// They can close a descriptor unseen.
+    Free,
 }
 
 /// A descriptor of the program with the awaited events, or with `None` if it is an `epoll` instance.
@@ -96,8 +110,9 @@ impl Watcher {
     }
 
     /// Returns the watch for `call`, which waits, or `None` if only the kernel can tell when it ends.
-    /// `is_alone` says that the process has no other thread.
-    pub(super) fn watch(&mut self, call: &Call, is_alone: bool) -> Option<Watch> {
+    pub(super) fn watch(&mut self, call: &Call, siblings: Siblings) -> Option<Watch> {
+        let is_alone = siblings == Siblings::None;
+        let sees_closes = siblings != Siblings::Free;
         let [first, second, third, fourth, fifth, sixth] = call.args;
         match call.number {
             libc::SYS_nanosleep | libc::SYS_clock_nanosleep => Some(Watch::default()),
@@ -111,9 +126,13 @@ impl Watcher {
             libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2 if fifth != 0 => None,
             libc::SYS_pselect6 if sixth != 0 => None,
             // These calls keep a file open if another thread closes it, which a watch does not.
-            calls::SYS_poll | libc::SYS_ppoll if is_alone => self.watch_poll(call),
-            calls::SYS_select | libc::SYS_pselect6 if is_alone => {
+            calls::SYS_poll | libc::SYS_ppoll if sees_closes => self.watch_poll(call),
+            calls::SYS_select | libc::SYS_pselect6 if sees_closes => {
                 self.watch_all(&select_interests(call)?)
+            }
+            libc::SYS_recvfrom if sees_closes && third > 0 && fourth as i32 == 0 => {
+                self.blocks_until_readable(first as RawFd)?.then_some(())?;
+                self.watch_all(&[(first as RawFd, Some(EventFlags::IN))])
             }
             calls::SYS_epoll_wait | libc::SYS_epoll_pwait | libc::SYS_epoll_pwait2
                 if third as i32 > 0 =>
@@ -122,6 +141,22 @@ impl Watcher {
             }
             _ => None,
         }
+    }
+
+    /// Returns whether a descriptor is a connected socket on which a plain `recv` waits for data without a timeout.
+    fn blocks_until_readable(&self, descriptor: RawFd) -> Option<bool> {
+        let _no_spawning = SPAWNING.try_write().ok()?;
+        let socket = self.copy(descriptor)?;
+        Some(
+            fcntl(&socket, FcntlArg::F_GETFL).ok()? & libc::O_NONBLOCK == 0
+                && getsockopt(&socket, sockopt::ReceiveTimeout).ok()? == TimeVal::new(0, 0)
+                && getpeername::<SockaddrStorage>(socket.as_raw_fd()).is_ok(),
+        )
+    }
+
+    /// Copies a descriptor of the program. The caller must have locked [`SPAWNING`].
+    fn copy(&self, descriptor: RawFd) -> Option<OwnedFd> {
+        pidfd_getfd(self.pidfd.as_ref()?, descriptor, PidfdGetfdFlags::empty()).ok()
     }
 
     fn watch_poll(&mut self, call: &Call) -> Option<Watch> {
@@ -149,26 +184,34 @@ impl Watcher {
     }
 
     fn watch_all(&mut self, interests: &[Interest]) -> Option<Watch> {
-        let [interest] = *interests else {
-            return match interests.len() {
-                0 => Some(Watch::default()),
-                1..=DESCRIPTORS_MAX => Some(Watch::on(self.create(interests)?.0)),
-                _ => None,
-            };
+        let descriptor = match *interests {
+            [] => None,
+            [only] => Some(self.recent_or_new(only)?),
+            _ if interests.len() <= DESCRIPTORS_MAX => Some(self.create(interests)?.0),
+            _ => return None,
         };
+        Some(Watch {
+            descriptor,
+            awaited: interests.iter().map(|(number, _)| *number).collect(),
+            cleared_events: None,
+        })
+    }
+
+    /// Returns an `epoll` instance for one interest.
+    fn recent_or_new(&mut self, interest: Interest) -> Option<Arc<OwnedFd>> {
         if let Some(at) = self.recent.iter().position(|known| known.0 == interest) {
             let (_, instance, number) = &self.recent[at];
             let ours = (self.supervisor, instance.as_raw_fd());
             if sys::is_same_file((self.process, interest.0), ours, *number) {
-                return Some(Watch::on(Arc::clone(instance)));
+                return Some(Arc::clone(instance));
             }
             self.recent.remove(at);
         }
-        let (instance, number) = self.create(interests)?;
+        let (instance, number) = self.create(&[interest])?;
         self.recent.truncate(RECENT_WATCHES - 1);
         let known = (interest, Arc::clone(&instance), number);
         self.recent.push_front(known);
-        Some(Watch::on(instance))
+        Some(instance)
     }
 
     /// Returns an `epoll` instance for the interests, and the number of the last descriptor that was
@@ -176,16 +219,16 @@ impl Watcher {
     fn create(&self, interests: &[Interest]) -> Option<(Arc<OwnedFd>, Option<RawFd>)> {
         let pidfd = self.pidfd.as_ref()?;
         let _no_spawning = SPAWNING.try_write().ok()?;
-        let copy = |descriptor| pidfd_getfd(pidfd, descriptor, PidfdGetfdFlags::empty()).ok();
         let mut number = None;
         let instance = if let [(descriptor, None)] = *interests {
             // Any other kind of descriptor gives `EINVAL`.
-            copy(descriptor).filter(|it| epoll::delete(it, pidfd) == Err(Errno::NOENT))?
+            self.copy(descriptor)
+                .filter(|it| epoll::delete(it, pidfd) == Err(Errno::NOENT))?
         } else {
             let instance = epoll::create(CreateFlags::CLOEXEC).ok()?;
             for (descriptor, events) in interests {
                 // The entry outlives the copy, for as long as the program has the file open.
-                let copy = copy(*descriptor)?;
+                let copy = self.copy(*descriptor)?;
                 epoll::add(&instance, &copy, EventData::new_u64(0), (*events)?).ok()?;
                 number = Some(copy.as_raw_fd());
             }

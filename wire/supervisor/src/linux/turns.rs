@@ -4,7 +4,7 @@
 //! takes a task from a queue. Only the thread whose turn it is runs. Any other thread is *held*,
 //! which means that it is kept stopped when its system call returns. Once all threads that are not
 //! held sleep, the caller passes the turn to the next held thread, in the order in which the
-//! threads were created.
+//! threads were created. A [parked](super::parking) thread that wakes up alone gets the turn at once.
 //!
 //! That suits a program whose threads are those of the application, as in Rust, C, Python or Ruby:
 //! they switch rarely, and one that waits for another sleeps in the kernel. It does not suit a
@@ -26,7 +26,7 @@ use super::parking::Entry;
 use super::runtimes::{has_managed_runtime, has_node_interface};
 use super::sleepers::Sleepers;
 use super::time::Timer;
-use super::tracer::{Call, OnExit, State, Thread};
+use super::tracer::{OnExit, State, Thread};
 use super::wakeups::Futexes;
 use crate::{Threads, sys};
 
@@ -123,7 +123,7 @@ impl State {
         if self.threads[&tid].takes_turns() {
             entry.iter_mut().for_each(Entry::apply);
         }
-        let mut run = move |state: &mut State, stops_at_exit| {
+        let run = |state: &mut State, mut entry: Option<Entry>, stops_at_exit| {
             if !entry.is_some_and(|entry| state.park(entry)) {
                 entry.iter_mut().for_each(Entry::apply);
                 sys::resume(tid, stops_at_exit, signal);
@@ -133,24 +133,25 @@ impl State {
         if !thread.takes_turns() {
             let is_pending = thread.pending.is_some();
             let is_tracked = self.note_free_stop(tid, signal, entry);
-            return run(self, is_pending || is_tracked);
+            return run(self, entry, is_pending || is_tracked);
         }
         let is_own_turn = thread.number == self.turn.number;
-        let call = self.note_call(tid, signal);
+        let registers = self.note_call(tid, signal);
         // A thread that calls `sched_yield` in a loop may be waiting for a thread that the
         // supervisor keeps stopped, so let the others run.
-        let yields = call.is_some_and(|call| call.number == libc::SYS_sched_yield);
+        let yields = registers.is_some_and(|it| it.call().number == libc::SYS_sched_yield);
         self.turn.is_vacant |= is_own_turn && yields;
         if is_own_turn && !self.turn.is_vacant {
-            run(self, true);
+            let entry = entry.or_else(|| Entry::of_receive(registers.filter(|_| signal == 0)?));
+            run(self, entry, true);
         } else {
             self.thread(tid).scheduling = Scheduling::Held(signal);
         }
     }
 
     /// Tells the [`Sleepers`] about the system call at which a thread is stopped, and about the signal
-    /// that it will get. Returns the call, or `None` if the thread has been killed.
-    fn note_call(&mut self, tid: Pid, signal: i32) -> Option<Call> {
+    /// that it will get. Returns its registers, or `None` if the thread has been killed.
+    fn note_call(&mut self, tid: Pid, signal: i32) -> Option<Registers> {
         let registers = Registers::read(tid).ok();
         let call = registers.map(|registers| registers.call());
         let sleepers = &mut self.turn.sleepers;
@@ -163,7 +164,8 @@ impl State {
             }
             _ => sleepers.note_disturbance(tid),
         }
-        call
+        call.inspect(|call| self.release_before(call));
+        registers
     }
 
     pub(super) fn list_threads(&self) -> Threads {
@@ -235,6 +237,15 @@ impl State {
             && self.threads[&tid].takes_turns()
             && self.held().next().is_none()
         {
+            self.give_turn(tid);
+        }
+    }
+
+    /// Gives the turn to a parked thread whose wait is over while all others are known to sleep. It would otherwise be held
+    /// until the caller had found the same, and had [passed](Self::pass_turn) the turn to it.
+    pub(super) fn give_turn_to_only_woken(&mut self, tid: Pid) {
+        let thread = &self.threads[&tid];
+        if thread.takes_turns() && (thread.number != self.turn.number || self.turn.is_vacant) {
             self.give_turn(tid);
         }
     }

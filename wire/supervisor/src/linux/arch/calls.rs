@@ -20,6 +20,13 @@ pub(crate) const SYS_renameat: i64 = if cfg!(target_arch = "aarch64") {
     264
 };
 
+/// No filter selects this call, so it is not among the `superseded!` ones, although ARM64 has only `dup3`.
+pub(crate) const SYS_dup2: i64 = if cfg!(target_arch = "aarch64") {
+    i64::MIN / 2
+} else {
+    33
+};
+
 // The calls that were added since Linux 5.1 have the same number on both processors.
 pub(crate) const SYS_fchmodat2: i64 = 452;
 pub(crate) const SYS_setxattrat: i64 = 463;
