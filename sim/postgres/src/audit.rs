@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::StatementId;
-use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, TransactionStatus};
 use rowlock_sql_postgres::plan::catalog::{TEMPORARY, Table};
@@ -92,9 +92,15 @@ fn name_in_query(table: &Table) -> String {
 }
 
 impl Store {
+    /// Returns whether written rows are being traced, which they are at every level.
+    #[inline]
+    pub(crate) fn traces_writes(&self) -> bool {
+        self.world.trace.level() != TraceLevel::Off
+    }
+
     /// Traces the deletion of a row.
     pub(super) fn trace_delete(&mut self, session: SessionId, version: VersionId) {
-        if self.world.trace.traces_rows() {
+        if self.traces_writes() {
             let table = self.version(version).table.0;
             let old = Some(Row::clone(self.row(version)));
             self.world.trace.push(

@@ -407,7 +407,7 @@ impl RunningProcess {
             .mailbox
             .as_deref_mut()
             .expect("the mailbox is returned after a poll");
-        let mut pending: Vec<PendingHostRequest> = mailbox
+        let pending: Vec<PendingHostRequest> = mailbox
             .slots
             .iter()
             .filter(|slot| slot.response.is_none())
@@ -426,8 +426,6 @@ impl RunningProcess {
                 main: slot.task == 0,
             })
             .collect();
-        // The trie keeps this list for each step.
-        pending.shrink_to_fit();
         if self.finish.is_none() && pending.is_empty() {
             self.finish = Some(if self.others.iter().any(Option::is_some) {
                 Completion::TaskDeadlock

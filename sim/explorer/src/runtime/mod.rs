@@ -16,10 +16,13 @@ mod handles;
 mod mailbox;
 mod rewriting;
 
-pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
+pub(crate) use executor::{
+    Completion, PendingHostRequest, PollResult, ProcessInput, Program, RunningProcess, Start,
+};
 pub use handles::{SimHost, SimSession, SimTask};
 pub(crate) use mailbox::{
-    EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, response_outcome,
+    Caller, EmittedEvent, HostRequest, HostResponse, Label, Observed, Origins, Sleep,
+    response_outcome,
 };
 pub use mailbox::{RequestOrigin, TimerKind, Wake};
 pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};

@@ -101,6 +101,9 @@ struct Simulator<'a> {
     /// The number of nodes that each trie of recorded behavior had then.
     trie_sizes: Vec<usize>,
     processes: Vec<Process>,
+    /// The history of the episodes lists the rows that each transaction has changed. Only the checks for anomalies
+    /// also need the scans, which cost more to trace than to run.
+    trace_level: TraceLevel,
     /// The changes of each connection's open transaction.
     uncommitted: BTreeMap<usize, Vec<RowChange>>,
     /// The version of the committed rows before the last step, or `None` if the run has had no step.
@@ -150,8 +153,6 @@ impl<'a> Simulator<'a> {
     /// Prepares an exploration in which no program has started.
     fn new(exploration: &'a mut ActiveExploration) -> Simulator<'a> {
         let global = &mut exploration.global;
-        // The history lists the rows that each transaction has changed.
-        global.config.trace_level = TraceLevel::Rows;
         if has_innodb(global) {
             // The server then leaves the victim of a deadlock to the episodes, as PostgreSQL always does.
             global.use_plans(&[PlanChoice::OtherVictim]);
@@ -177,8 +178,11 @@ impl<'a> Simulator<'a> {
                     Role::Other
                 },
             });
+        let processes = processes.collect();
+        global.config.trace_level = global.config.trace_level.max(TraceLevel::Transactions);
         Simulator {
-            processes: processes.collect(),
+            processes,
+            trace_level: global.config.trace_level,
             initial: global.mark(),
             trie_sizes: global.tries.iter().map(|trie| trie.len()).collect(),
             uncommitted: BTreeMap::new(),
@@ -290,6 +294,7 @@ impl Testbed for Simulator<'_> {
         let config = &mut self.exploration.global.config;
         // A replay switches this off.
         config.recording = true;
+        config.trace_level = self.trace_level;
         // The monitor of the contract only reports a repetition, and the judge decides about it.
         config.excused_jobs = u32::MAX;
         config.exempt_events.clear();
@@ -299,6 +304,7 @@ impl Testbed for Simulator<'_> {
     fn forget(&mut self) {
         self.restore();
         self.exploration.global.findings.stopped_path = None;
+        self.exploration.global.empty_replies.clear();
         let tries = self.exploration.global.tries.iter_mut();
         for (trie, size) in tries.zip(&self.trie_sizes) {
             trie.truncate(*size);

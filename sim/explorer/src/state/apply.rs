@@ -584,7 +584,17 @@ impl GlobalState {
             }
             _ => SessionReport::default(),
         };
-        HostResponse::Client(Arc::new(ClientReply { response, report }))
+        let reply = ClientReply { response, report };
+        let is_empty = reply.response.replies().iter().all(|it| it.rows.is_empty());
+        if !is_empty || !self.config.is_live {
+            return HostResponse::Client(Arc::new(reply));
+        }
+        let shared = self.empty_replies.get(&reply).cloned();
+        HostResponse::Client(shared.unwrap_or_else(|| {
+            let reply = Arc::new(reply);
+            self.empty_replies.insert(Arc::clone(&reply));
+            reply
+        }))
     }
 
     fn describe_unsupported(

@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
 use rowlock_engine::interrupt;
+use rowlock_engine::protocol::ClientReply;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::finding::{Finding, FindingKind};
 use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
 use rowlock_model::{DbError, ErrorClass, Guarantee, Property};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::clock_experiment::ClockExperimentCache;
 use super::config::{Actor, Config};
@@ -315,6 +316,9 @@ pub(crate) struct GlobalState {
     /// The events that the server has traced in the last step, such as row reads, row writes and
     /// commits, each with its session.
     pub(crate) traces: Vec<(SessionId, TraceEvent)>,
+    /// The distinct replies without rows that programs have got in episodes. Each step keeps its reply, and
+    /// those to the polls of an idle worker share one of these.
+    pub(crate) empty_replies: FxHashSet<Arc<ClientReply>>,
 }
 
 /// The state of the processes, their connections and the monitors, with its undo logs.
@@ -493,6 +497,7 @@ impl GlobalState {
             touched: Vec::new(),
             server_events: Vec::new(),
             traces: Vec::new(),
+            empty_replies: FxHashSet::default(),
         };
         global.recompute_hash();
         Ok(global)

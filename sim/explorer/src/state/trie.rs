@@ -17,6 +17,7 @@
 
 use std::fmt::Write as _;
 use std::hash::{Hash, Hasher};
+use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -31,8 +32,9 @@ use super::hash::Digests;
 use crate::error::ExploreError;
 use crate::program::{ExternalProgram, LiveProgram, ProcessSpec};
 use crate::runtime::{
-    Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
-    Program, RequestOrigin, RunningProcess, Wake, response_outcome,
+    Caller, Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, Origins,
+    PendingHostRequest, PollResult, ProcessInput, Program, RequestOrigin, RunningProcess, Wake,
+    response_outcome,
 };
 
 /// The remedy in the error for a process that is not deterministic.
@@ -84,11 +86,70 @@ pub(crate) enum Action {
 #[derive(Clone, Debug)]
 pub(crate) struct Pending {
     pub(crate) id: u32,
+    demand: Rc<Demand>,
+}
+
+/// A pending request without its id. A worker in an episode offers the same few actions in each of its many steps,
+/// so a node shares these with its ancestors.
+#[derive(Debug)]
+pub(crate) struct Demand {
     pub(crate) action: Action,
     pub(crate) label: Option<Label>,
     pub(crate) orphan: bool,
     pub(crate) main: bool,
+    request: HostRequest,
+    caller: Caller,
 }
+
+impl Deref for Pending {
+    type Target = Demand;
+
+    #[inline]
+    fn deref(&self) -> &Demand {
+        &self.demand
+    }
+}
+
+impl Pending {
+    /// Converts a request, which shares its [`Demand`] with one of the `earlier` ones if possible.
+    fn new<'a>(
+        new: PendingHostRequest,
+        mut earlier: impl Iterator<Item = &'a Pending>,
+        db: &mut dyn Engine,
+    ) -> Pending {
+        let id = new.id;
+        let same = earlier.find(|old| {
+            old.request == new.request
+                && (&old.label, old.orphan, old.main) == (&new.label, new.orphan, new.main)
+                && old.caller.0 == new.caller.0
+        });
+        let demand = same.map(|old| Rc::clone(&old.demand)).unwrap_or_else(|| {
+            Rc::new(Demand {
+                action: action(&new.request, db),
+                label: new.label,
+                orphan: new.orphan,
+                main: new.main,
+                request: new.request,
+                caller: new.caller,
+            })
+        });
+        Pending { id, demand }
+    }
+
+    fn as_polled(&self) -> PendingHostRequest {
+        PendingHostRequest {
+            id: self.id,
+            request: self.request.clone(),
+            caller: self.caller,
+            label: self.label.clone(),
+            orphan: self.orphan,
+            main: self.main,
+        }
+    }
+}
+
+/// The number of ancestors with which a new node may share its parts.
+const SHARING_ANCESTORS: usize = 4;
 
 /// The state of a process after it has received one particular sequence of inputs (its history):
 /// its pending requests, and what it did in response to the last input.
@@ -113,7 +174,10 @@ pub(crate) struct Node {
     /// comparing whole responses. Each entry has the request id, the id of the response and the
     /// child node.
     memo_edges: Vec<(u32, u32, NodeId)>,
-    poll_result: PollResult,
+    /// The result of the poll without its pending requests and its origins, which leaves little that differs
+    /// between nodes.
+    poll_result: Rc<PollResult>,
+    origins: Origins,
     origin: Origin,
     edges: Edges<ProcessInput>,
     /// The code in this state, until it moves on to a child. Most nodes have none, so it is boxed.
@@ -378,7 +442,7 @@ impl Trie {
             now_micros: self.node(node).origin.context.now_micros,
         };
         let running = self.rebuild(node, &context)?;
-        Ok((running, self.node(node).poll_result.clone()))
+        Ok((running, self.node(node).whole_poll_result()))
     }
 
     /// Returns a process that is about to start a round (one call of its function) with the local
@@ -496,7 +560,7 @@ impl Trie {
     fn add(
         &mut self,
         origin: Origin,
-        poll_result: PollResult,
+        mut poll_result: PollResult,
         running: Box<RunningProcess>,
         db: &mut dyn Engine,
     ) -> Result<NodeId, ExploreError> {
@@ -505,14 +569,29 @@ impl Trie {
         self.link(&origin, poll_result.observed, id)?;
         self.digests
             .push(self.digest(&origin, poll_result.observed));
-        let pending = poll_result.pending.iter().map(|request| Pending {
-            id: request.id,
-            action: action(&request.request, db),
-            label: request.label.clone(),
-            orphan: request.orphan,
-            main: request.main,
-        });
-        let pending: Vec<Pending> = pending.collect();
+        let parent = match origin.parent {
+            Parent::Start(_) => None,
+            Parent::After(parent, _) => Some(parent),
+        };
+        let recent = || {
+            let ancestors = parent.into_iter().flat_map(|it| self.ancestors(it));
+            ancestors.take(SHARING_ANCESTORS)
+        };
+        let requests = std::mem::take(&mut poll_result.pending);
+        let mut pending = Vec::with_capacity(requests.len());
+        for request in requests {
+            pending.push(Pending::new(
+                request,
+                recent().flat_map(|it| &it.pending),
+                db,
+            ));
+        }
+        let origins = std::mem::take(&mut poll_result.origins);
+        let same = recent().find(|node| *node.poll_result == poll_result);
+        let poll_result =
+            same.map_or_else(|| Rc::new(poll_result), |it| Rc::clone(&it.poll_result));
+        // Statements may still be in flight when a process finishes.
+        let is_running = poll_result.finish.is_none() || !pending.is_empty();
         let sleeps = |p: &Pending| matches!(p.action, Action::Sleep(_));
         let mut slots = poll_result.session_slots.iter().enumerate();
         self.nodes.push(Node {
@@ -531,11 +610,10 @@ impl Trie {
             session_slots: poll_result.session_slots.clone(),
             emitted: poll_result.emitted.clone(),
             finish: poll_result.finish.clone(),
-            // Statements may still be in flight when a process finishes.
-            process: (poll_result.finish.is_none() || !poll_result.pending.is_empty())
-                .then_some(running),
+            process: is_running.then_some(running),
             edges: Edges::default(),
             poll_result,
+            origins,
             origin,
         });
         if self.live.is_none() && should_check_determinism(self.nodes.len()) {
@@ -639,11 +717,11 @@ impl Trie {
                 }
             };
             self.rebuild_polls += 1;
-            let node = self.node(*id);
-            if poll_result != node.poll_result {
+            let recorded = self.node(*id).whole_poll_result();
+            if poll_result != recorded {
                 return Err(ExploreError::nondeterministic(
                     &context.name,
-                    self.describe_difference(&path[..=at], &node.poll_result, &poll_result),
+                    self.describe_difference(&path[..=at], &recorded, &poll_result),
                 ));
             }
         }
@@ -723,6 +801,14 @@ pub(super) fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
 }
 
 impl Node {
+    fn whole_poll_result(&self) -> PollResult {
+        PollResult {
+            pending: self.pending.iter().map(Pending::as_polled).collect(),
+            origins: self.origins.clone(),
+            ..PollResult::clone(&self.poll_result)
+        }
+    }
+
     /// Returns the index of the pending request with this id, and the request.
     #[inline]
     pub(crate) fn find(&self, id: u32) -> Option<(usize, &Pending)> {
@@ -779,7 +865,7 @@ impl Node {
 
     /// Returns the number of the latest step that an external program has taken in its recording.
     pub(crate) fn recorded_step(&self) -> Option<usize> {
-        self.poll_result.origins.step
+        self.origins.step
     }
 
     /// Returns where the pending request at index `at` is in the recording of an external program,
@@ -788,19 +874,19 @@ impl Node {
         let HostRequest::Client(session, _) = self.host_request(at) else {
             return None;
         };
-        let mut origins = self.poll_result.origins.requests.iter();
+        let mut origins = self.origins.requests.iter();
         origins.find_map(|(local, origin)| (local == session).then_some(*origin))
     }
 
     /// Returns the source location of the call, such as `Session::execute`, that made the pending
     /// request at index `at`.
     pub(crate) fn caller(&self, at: usize) -> Option<&'static std::panic::Location<'static>> {
-        self.poll_result.pending[at].caller.0
+        self.pending[at].caller.0
     }
 
     /// Returns the original host request of the pending request at index `at`.
     pub(crate) fn host_request(&self, at: usize) -> &HostRequest {
-        &self.poll_result.pending[at].request
+        &self.pending[at].request
     }
 }
 
@@ -833,13 +919,8 @@ fn describe_event(before: &Node, event: &ProcessInput) -> String {
         ProcessInput::Cancel(id) => (*id, "canceled".to_owned()),
         ProcessInput::Response(id, response) => (*id, describe_response(response)),
     };
-    match before
-        .poll_result
-        .pending
-        .iter()
-        .find(|request| request.id == id)
-    {
-        Some(pending) => format!("{}: {kind}", describe_request(&pending.request)),
+    match before.find(id) {
+        Some((_, pending)) => format!("{}: {kind}", describe_request(&pending.request)),
         None => kind,
     }
 }

@@ -1,6 +1,7 @@
 //! Captures the predicate of a scan, so that it can be evaluated later on rows that the scan did
 //! not see.
 
+mod conditions;
 mod explain;
 
 use std::rc::Rc;
@@ -9,10 +10,11 @@ use std::sync::Arc;
 use rowlock_engine::trace::{PredicateResult, ScanPredicate};
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::expr::{self, Expr, Host, HostFunction, Scope, SystemColumn};
-use rowlock_sql_postgres::plan::query::{Conjunct, Query, RangeKind, Select, Source, SubPlan};
+use rowlock_sql_postgres::plan::query::{Query, RangeKind, Select, Source, SubPlan};
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::Type;
 
+use self::conditions::Conditions;
 use self::explain::Explainer;
 use super::bound::{BoundRow, OuterScope};
 use super::order::RowComparator;
@@ -48,10 +50,7 @@ struct Level {
 #[derive(Debug)]
 struct CapturedPredicate {
     entry: usize,
-    /// The conditions that a row must satisfy.
-    tests: Vec<Expr>,
-    /// The other conditions that read the row, such as those of later joins.
-    others: Vec<Expr>,
+    conditions: Rc<Conditions>,
     /// Whether a `LATERAL` entry may read any column of the row.
     is_lateral: bool,
     cut: Option<Cutoff>,
@@ -137,8 +136,8 @@ impl Host for Evaluator<'_> {
 
 impl CapturedPredicate {
     fn observe(&self, row: &Row) -> PredicateResult {
-        let mut open: Vec<&Expr> = self.others.iter().collect();
-        for test in &self.tests {
+        let mut open: Vec<&Expr> = self.conditions.others.iter().collect();
+        for test in &self.conditions.tests {
             match self.value(test, row) {
                 Some(Value::Bool(true)) => {}
                 Some(_) => return None,
@@ -321,9 +320,9 @@ impl Exec<'_> {
         cutoff: Option<&Cutoff>,
         outer: OuterScope<'_>,
     ) -> CapturedPredicate {
-        let (tests, others) = scan_conditions(source, search);
+        let conditions = Conditions::of(source, search);
         let keys = cutoff.iter().flat_map(|cutoff| &cutoff.keys);
-        let functions = References::collect(tests.iter().chain(keys)).functions;
+        let functions = References::collect(conditions.tests.iter().chain(keys)).functions;
         let mut levels: Vec<Level> = outer.with_scope(&search.bound, |scope| {
             let level = |scope: &Scope<'_>| Level {
                 rows: scope.rows.iter().map(|row| Row::from(*row)).collect(),
@@ -346,8 +345,7 @@ impl Exec<'_> {
         };
         CapturedPredicate {
             entry: search.entry,
-            tests,
-            others,
+            conditions,
             is_lateral: source.range[search.entry..]
                 .iter()
                 .any(|entry| entry.lateral),
@@ -358,17 +356,4 @@ impl Exec<'_> {
             init_plan_results: self.init_plan_results.clone(),
         }
     }
-}
-
-/// Returns the conditions that a scanned row must satisfy to affect the result, and the other
-/// conditions that read it.
-fn scan_conditions(source: &Source, search: &ScanState) -> (Vec<Expr>, Vec<Expr>) {
-    let here = 1u64 << search.entry;
-    let (mut tests, mut others) = source.split_conditions(search.entry);
-    others.extend(tests.extract_if(.., |c| c.uses & !(search.bound_entries | here) != 0));
-    let local_exprs = |all: Vec<&Conjunct>| {
-        let local_conjuncts = all.into_iter().filter(|c| c.uses & here != 0);
-        local_conjuncts.map(|c| c.expr.clone()).collect()
-    };
-    (local_exprs(tests), local_exprs(others))
 }

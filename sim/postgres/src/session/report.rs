@@ -32,8 +32,9 @@ pub(crate) struct Unreported {
     descriptions: Vec<Description>,
     /// The delivered notifications, oldest first.
     pub(super) notifications: Vec<Message>,
-    /// The values that the client knows for the reported settings that can change.
-    known_settings: SettingValues,
+    /// The values that the client knows for the reported settings that can change. The undo log
+    /// has a copy of this structure for each request, so the copies share the list.
+    known_settings: Rc<SettingValues>,
     /// The [digest](super::settings::SettingStack::lasting_digest) of all settings at the last report.
     settings_digest: u128,
     /// See [`SessionReport::reads_session`].
@@ -155,7 +156,7 @@ impl Postgres {
             let unreported = Unreported {
                 descriptions: Vec::new(),
                 notifications: Vec::new(),
-                known_settings: self.reported_settings(session),
+                known_settings: Rc::new(self.reported_settings(session)),
                 settings_digest: self.store.session(session).settings.lasting_digest(),
                 reads_session: false,
             };
@@ -278,7 +279,9 @@ impl Postgres {
         let known = &unreported.known_settings;
         let changed = current.iter().filter(|setting| !known.contains(setting));
         report.changed_settings = changed.cloned().collect();
-        unreported.known_settings = current;
+        if **known != current {
+            unreported.known_settings = Rc::new(current);
+        }
         report.descriptions = std::mem::take(&mut unreported.descriptions);
         let notifications = std::mem::take(&mut unreported.notifications).into_iter();
         report.notifications = notifications

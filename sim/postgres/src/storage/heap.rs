@@ -418,7 +418,7 @@ impl Store {
             self.world.footprint.write(name::tail(rel));
             self.world.footprint.write(name::row_lock(rel, position));
         }
-        if self.world.trace.traces_rows() {
+        if self.traces_writes() {
             let old = prev.map(|old| Row::clone(self.row(old)));
             let new = Some(Row::clone(&row));
             self.world.trace.push(

@@ -7,7 +7,7 @@ use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::expr::{Compare, Expr};
 use rowlock_sql_postgres::plan::query::Query;
 
-use super::{CapturedPredicate, Evaluator, References, TracedCall};
+use super::{CapturedPredicate, Conditions, Evaluator, References, TracedCall};
 use crate::exec::partition::to_ancestor_row;
 use crate::exec::walk;
 
@@ -68,7 +68,7 @@ impl Explainer {
             row: Row::clone(&to_ancestor_row(map, row)),
             map,
         };
-        let tests = || self.predicate.tests.iter();
+        let tests = || self.predicate.conditions.tests.iter();
         let needs_calls = |test: &Expr| self.predicate.value(test, &subject.row).is_none();
         let failed = tests().filter(|test| subject.fails(test));
         let failed = failed.min_by_key(|test| (subject.inputs(test).is_joined, needs_calls(test)));
@@ -85,7 +85,7 @@ impl Explainer {
 impl Subject<'_> {
     /// `failed` is the test that rejects the row, if one does.
     fn reason(&self, failed: Option<&Expr>) -> Reason {
-        let CapturedPredicate { tests, others, .. } = self.predicate;
+        let Conditions { tests, others, .. } = &*self.predicate.conditions;
         if let Some(test) = failed {
             return Reason::Rejected {
                 parts: self.failed_parts(test),
