@@ -2,6 +2,7 @@
 //! the log has the server's state only after the last step.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
@@ -14,8 +15,9 @@ use rowlock_model::schedule::{Choice, Event, Schedule};
 use rowlock_model::story::{ConnectionName, Entry, Fault, Happening, LockWait, Moment};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Dialect, Outcome, QueryResult, Row, redact};
+use rustc_hash::FxHashSet;
 
-use super::statements::{pattern, small_numbers};
+use super::statements::Forms;
 use super::subject::added_job;
 use crate::recorder::tables::{Tables, join_updates, trace_statement, without_sessions};
 use crate::runtime::{EXIT_FAILURE_EVENT, REFUSALS_EVENT};
@@ -153,8 +155,9 @@ impl Step {
                 .find(|at| global.server_id(*at) == session);
             step.traces.extend(connection.map(|at| (at, event)));
         }
-        let results = effects.response.iter().flat_map(|it| it.replies());
-        step.results = results.cloned().collect();
+        step.traces.shrink_to_fit();
+        let results = effects.response.as_ref().map(|it| it.replies().to_vec());
+        step.results = results.unwrap_or_default();
         let is_open = |at: &usize| !db.is_terminated(global.server_id(*at));
         if let Some(connection) = step.connection.filter(is_open) {
             step.holds = db.held_resources(global.server_id(connection));
@@ -406,6 +409,7 @@ impl Log {
             .rposition(is_event)
             .unwrap_or(0)
             .max(scheduled);
+        let mut forms = Forms::default();
         let mut seen = BTreeSet::new();
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let mut last = known;
@@ -416,10 +420,9 @@ impl Log {
             let mut traces = step.traces.iter();
             let is_late_write =
                 at > known && traces.any(|(_, event)| matches!(event, TraceEvent::Write { .. }));
-            let pattern = pattern(&statement.sql, &statement.args, self.dialect);
-            let numbers = small_numbers(statement, self.dialect);
-            if seen.insert((pattern.clone(), numbers, is_late_write)) && at > known {
-                let count = counts.entry(pattern).or_default();
+            let form = forms.of(statement, self.dialect);
+            if seen.insert((Rc::clone(&form), is_late_write)) && at > known {
+                let count = counts.entry(form.pattern.clone()).or_default();
                 *count += 1;
                 last = if *count <= LATE_VARIANTS_MAX {
                     at
@@ -473,14 +476,18 @@ impl Log {
         let last = self.rows.iter();
         rows.extend(last.map(|(table, row)| (row.as_ptr(), (*table, row))));
         redact::remember(|secrets| {
+            let mut statements = FxHashSet::default();
+            let mut printed = FxHashSet::default();
             for step in &self.steps {
-                if let Some(statement) = &step.event.statement {
+                if let Some(statement) = &step.event.statement
+                    && statements.insert((&statement.sql, &statement.args))
+                {
                     secrets.add_sql(&statement.sql, &statement.args, self.dialect);
                 }
-                for result in &step.results {
+                for result in step.results.iter().filter(|it| !it.rows.is_empty()) {
                     secrets.add_result(result);
                 }
-                for (_, text) in &step.output {
+                for (_, text) in step.output.iter().filter(|(_, text)| printed.insert(text)) {
                     secrets.add_code(text);
                 }
             }

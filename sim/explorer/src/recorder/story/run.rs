@@ -1,6 +1,7 @@
 //! Indexes the log of a run by statement, transaction and row.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::trace::{RoutineStatement, TraceEvent, TracedScan, is_same_version};
@@ -11,7 +12,7 @@ use rowlock_model::story::{ConnectionName, Source};
 use rowlock_model::{Dialect, Outcome, QueryResult, Row, Value};
 
 use super::log::{Log, connection_name};
-use super::statements::{PreparedStatements, Resolved, Senders, pattern, small_numbers};
+use super::statements::{Form, Forms, PreparedStatements, Resolved, Senders, pattern};
 use crate::recorder::tables::Tables;
 
 /// A value that more rows than this have in one column is not used to look for the source of a result.
@@ -35,7 +36,7 @@ pub(super) struct Call<'a> {
     pub(super) id: usize,
     /// The index of the first call with the same [`pattern`], from whichever line.
     pattern: usize,
-    pub(super) source: Option<Source>,
+    pub(super) source: Option<Rc<Source>>,
     pub(super) scans: Vec<(&'a TracedScan, Routine<'a>)>,
     /// The versions that it has read, each with its chain.
     pub(super) reads: Vec<(usize, &'a Row)>,
@@ -94,9 +95,11 @@ pub(super) struct Run<'a> {
     pub(super) chains: Vec<Chain<'a>>,
     /// The chain of each version, by the address of its image.
     images: BTreeMap<*const Value, usize>,
+    /// The indexes of the calls on each connection, in order.
+    by_connection: BTreeMap<usize, Vec<usize>>,
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
     pub(super) fn worker(&self) -> &str {
         &self.sender.worker
     }
@@ -108,12 +111,15 @@ impl Call<'_> {
             .map_or(&*self.statement.sql, |it| &it.sql)
     }
 
-    /// Returns the [`pattern`] of the text that was sent, followed by that of the prepared statement. Only the first
-    /// has the constants of `EXECUTE set_state('done')`, and only the second has the SQL of `set_state`.
-    fn pattern_text(&self, dialect: Dialect) -> String {
-        let sent = pattern(&self.statement.sql, &self.statement.args, dialect);
+    /// Returns its form. The [`pattern`] of the text that was sent is followed by that of the prepared statement. Only the
+    /// first has the constants of `EXECUTE set_state('done')`, and only the second has the SQL of `set_state`.
+    fn form(&self, forms: &mut Forms<'a>, dialect: Dialect) -> Rc<Form> {
+        let sent = forms.of(self.statement, dialect);
         match &self.resolved {
-            Some(resolved) => format!("{sent} {}", pattern(&resolved.sql, &[], dialect)),
+            Some(resolved) => Rc::new(Form {
+                pattern: format!("{} {}", sent.pattern, pattern(&resolved.sql, &[], dialect)),
+                numbers: sent.numbers.clone(),
+            }),
             None => sent,
         }
     }
@@ -149,6 +155,7 @@ impl<'a> Run<'a> {
             transactions: Vec::new(),
             chains: Vec::new(),
             images: BTreeMap::new(),
+            by_connection: BTreeMap::new(),
         };
         // A real server lists all versions of a row that a query has read, even later ones.
         for (_, event) in log.steps.iter().flat_map(|step| &step.traces) {
@@ -186,15 +193,15 @@ impl<'a> Run<'a> {
     }
 
     fn add_calls(&mut self) {
-        // The latest call and the open transaction of each connection.
-        let mut latest: BTreeMap<usize, usize> = BTreeMap::new();
+        // The open transaction of each connection.
         let mut open: BTreeMap<usize, usize> = BTreeMap::new();
         let mut prepared: BTreeMap<usize, PreparedStatements> = BTreeMap::new();
         for (at, step) in self.log.steps.iter().enumerate() {
             let event = &step.event;
             if let Some(connection) = step.connection.filter(|_| event.action().is_none()) {
                 if let Some(statement) = &event.statement {
-                    latest.insert(connection, self.calls.len());
+                    let own = self.by_connection.entry(connection).or_default();
+                    own.push(self.calls.len());
                     let transaction = self.transaction(&mut open, connection);
                     let has_failed = matches!(event.outcome, Some(Outcome::Failed(_)));
                     let session = prepared.entry(connection).or_default();
@@ -217,7 +224,7 @@ impl<'a> Run<'a> {
                         receipts: Vec::new(),
                     });
                 }
-                let call = latest.get(&connection).map(|call| &mut self.calls[*call]);
+                let call = self.latest_call(connection).map(|at| &mut self.calls[at]);
                 if let Some(call) =
                     call.filter(|call| !call.is_finished() && event.outcome.is_some())
                 {
@@ -227,7 +234,7 @@ impl<'a> Run<'a> {
             prepared.retain(|connection, _| !step.closed.contains(connection));
             let mut routines: Vec<&Arc<RoutineStatement>> = Vec::new();
             for (connection, event) in &step.traces {
-                let Some(&call) = latest.get(connection) else {
+                let Some(call) = self.latest_call(*connection) else {
                     continue;
                 };
                 match event {
@@ -247,6 +254,30 @@ impl<'a> Run<'a> {
                 }
             }
         }
+    }
+
+    fn latest_call(&self, connection: usize) -> Option<usize> {
+        self.by_connection.get(&connection)?.last().copied()
+    }
+
+    /// Returns the last call on a connection that has started before `step`.
+    pub(super) fn call_before(&self, connection: usize, step: usize) -> Option<&Call<'a>> {
+        let own = self.by_connection.get(&connection)?;
+        let count = own.partition_point(|at| self.calls[*at].start < step);
+        Some(&self.calls[*own[..count].last()?])
+    }
+
+    /// Returns the calls of a transaction on this connection, in order.
+    pub(super) fn calls_in(
+        &self,
+        transaction: usize,
+        connection: usize,
+    ) -> impl Iterator<Item = &Call<'a>> {
+        let own = self.by_connection.get(&connection);
+        let own = own.map_or(&[][..], Vec::as_slice);
+        let first = own.partition_point(|at| self.calls[*at].transaction < transaction);
+        let calls = own[first..].iter().map(|at| &self.calls[*at]);
+        calls.take_while(move |call| call.transaction == transaction)
     }
 
     fn transaction(&mut self, open: &mut BTreeMap<usize, usize>, connection: usize) -> usize {
@@ -353,20 +384,22 @@ impl<'a> Run<'a> {
 
     fn identify_calls(&mut self) {
         let log = self.log;
-        let calls = self.calls.iter();
-        let shapes = Vec::from_iter(calls.map(|call| shape(call.sql(), log.dialect)));
+        let mut shapes = BTreeMap::new();
+        for sql in self.calls.iter().map(Call::sql) {
+            shapes.entry(sql).or_insert_with(|| shape(sql, log.dialect));
+        }
         let stack = |call: &Call<'_>| log.stacks.get(&call.start).map_or(&[][..], Vec::as_slice);
         let mut senders = Senders::default();
         // A driver sends `BEGIN` and its own queries from the same line as the user's statement.
-        for (call, shape) in self.calls.iter().zip(&shapes) {
+        for call in &self.calls {
             if !call.scans.is_empty() || !call.writes.is_empty() || !call.reads.is_empty() {
-                senders.add(stack(call), shape);
+                senders.add(stack(call), &shapes[call.sql()]);
             }
         }
+        let mut forms = Forms::default();
         let sendings = Vec::from_iter(self.calls.iter().map(|call| Sending {
-            pattern: call.pattern_text(log.dialect),
-            numbers: small_numbers(call.statement, log.dialect),
-            source: senders.source(stack(call)),
+            form: call.form(&mut forms, log.dialect),
+            source: senders.source(stack(call)).map(Rc::new),
         }));
         for (call, identity) in self.calls.iter_mut().zip(identify(&sendings)) {
             (call.pattern, call.id, call.source) = identity;
@@ -454,29 +487,28 @@ impl<'a> Run<'a> {
 
 /// The features of a call that distinguish it from the calls of other statements.
 struct Sending {
-    pattern: String,
-    numbers: Vec<i32>,
+    form: Rc<Form>,
     /// The line that its own stack shows.
-    source: Option<Source>,
+    source: Option<Rc<Source>>,
 }
 
 /// Returns for each call the index of the first with its pattern, the ID of its statement, and its source line.
 ///
 /// The later polls have no stacks. Such a call gets the line that has sent its pattern with the same numbers,
 /// if exactly one has. Otherwise its line is unknown: `SET status = 3` need not come from the line of `SET status = 2`.
-fn identify(calls: &[Sending]) -> Vec<(usize, usize, Option<Source>)> {
-    let mut lines: BTreeMap<(&str, &[i32]), Vec<&Source>> = BTreeMap::new();
+fn identify(calls: &[Sending]) -> Vec<(usize, usize, Option<Rc<Source>>)> {
+    let mut lines: BTreeMap<&Form, Vec<&Rc<Source>>> = BTreeMap::new();
     for call in calls {
-        let known = lines.entry((&call.pattern, &call.numbers)).or_default();
+        let known = lines.entry(&call.form).or_default();
         known.extend(call.source.as_ref().filter(|it| !known.contains(it)));
     }
-    let mut ids: BTreeMap<&str, Vec<(usize, Option<&Source>)>> = BTreeMap::new();
+    let mut ids: BTreeMap<&str, Vec<(usize, Option<&Rc<Source>>)>> = BTreeMap::new();
     Vec::from_iter(calls.iter().enumerate().map(|(at, call)| {
-        let source = match lines[&(&*call.pattern, &*call.numbers)][..] {
+        let source = match lines[&*call.form][..] {
             [only] => Some(only),
             _ => call.source.as_ref(),
         };
-        let known = ids.entry(&call.pattern).or_default();
+        let known = ids.entry(&call.form.pattern).or_default();
         let id = known
             .iter()
             .find(|(_, other)| *other == source)
@@ -613,11 +645,15 @@ mod tests {
     /// Returns the ID and the line of each call of one pattern, which is given by its number and the line on its stack.
     fn identities(calls: &[(i32, Option<u32>)]) -> Vec<(usize, Option<u32>)> {
         let calls = Vec::from_iter(calls.iter().map(|(number, line)| Sending {
-            pattern: "UPDATE job SET status =".to_owned(),
-            numbers: vec![*number],
-            source: line.map(|line| Source {
-                line,
-                ..Source::default()
+            form: Rc::new(Form {
+                pattern: "UPDATE job SET status =".to_owned(),
+                numbers: vec![*number],
+            }),
+            source: line.map(|line| {
+                Rc::new(Source {
+                    line,
+                    ..Source::default()
+                })
             }),
         }));
         let found = identify(&calls).into_iter();

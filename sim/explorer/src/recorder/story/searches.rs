@@ -137,12 +137,15 @@ impl<'a> Narrator<'a> {
         let written = chain.and_then(|chain| run.last_write(chain, usize::MAX));
         let since = written.and_then(|write| run.commit_of(write));
         // After a transaction has written the row, it sees its own version, and the first part shows that.
+        // The step in which each transaction has first written the row.
+        let mut first_writes = BTreeMap::new();
+        for at in chain.iter().flat_map(|chain| &run.chains[*chain].writes) {
+            let write = &run.writes[*at];
+            first_writes.entry(write.transaction).or_insert(write.step);
+        }
         let sees_own_write = |call: &Call<'_>| {
-            let mut writes = chain.iter().flat_map(|chain| &run.chains[*chain].writes);
-            writes.any(|at| {
-                let write = &run.writes[*at];
-                write.transaction == call.transaction && write.step < call.start
-            })
+            let first = first_writes.get(&call.transaction);
+            first.is_some_and(|step| *step < call.start)
         };
         let is_later = |call: &Call<'_>| {
             (!call.is_finished() || since.map_or(call.end >= self.start, |since| call.end > since))
@@ -394,19 +397,13 @@ impl<'a> Narrator<'a> {
     /// Returns the connection whose lock has made a call skip a row, if only one can have held it.
     fn locker(&self, call: &Call<'_>, chain: usize) -> Option<ConnectionName> {
         let run = self.run;
-        let earlier = || {
-            run.calls
-                .iter()
-                .rev()
-                .filter(|other| other.start < call.end)
-        };
         let lockers = run.log.steps[call.end]
             .lockers
             .iter()
             .filter_map(|connection| {
-                let latest = earlier().find(|other| other.connection == *connection)?;
-                let mut together =
-                    earlier().filter(|other| other.transaction == latest.transaction);
+                let latest = run.call_before(*connection, call.end)?;
+                let together = run.calls_in(latest.transaction, *connection);
+                let mut together = together.take_while(|other| other.start < call.end);
                 let may_hold = together.any(|other| {
                     other.end > call.end
                         || !other.is_finished()

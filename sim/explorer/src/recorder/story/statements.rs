@@ -1,12 +1,15 @@
 //! Tells the statements of a run apart, and finds the source line that is responsible for each.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_model::call_stack::StackFrame;
 use rowlock_model::schedule::Statement;
 use rowlock_model::sql_text::{self, tokens};
 use rowlock_model::story::Source;
 use rowlock_model::{Dialect, Value};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 fn has_digit(text: &str) -> bool {
     text.contains(|c: char| c.is_ascii_digit())
@@ -22,17 +25,50 @@ pub(super) fn pattern(sql: &str, args: &[Value], dialect: Dialect) -> String {
     Vec::from_iter(kept).join(" ")
 }
 
-/// Returns the numbers in a statement that are too small to be times, such as keys and versions.
-pub(super) fn small_numbers(statement: &Statement, dialect: Dialect) -> Vec<i32> {
-    let args = statement.args.iter().map(Value::to_string);
-    let words = tokens(&statement.sql, dialect).map(|word| word.trim_matches('\'').to_owned());
-    let numbers = words.chain(args).filter_map(|word| word.parse().ok());
-    numbers.filter(|number| *number < 1_000_000_000).collect()
+/// Returns the numbers among `words` that are too small to be times, such as keys and versions.
+fn small_numbers(words: impl Iterator<Item = impl AsRef<str>>) -> impl Iterator<Item = i32> {
+    let numbers = words.filter_map(|word| word.as_ref().parse().ok());
+    numbers.filter(|number| *number < 1_000_000_000)
+}
+
+/// The [`pattern`] and the [`small_numbers`] of a statement.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Form {
+    pub(super) pattern: String,
+    pub(super) numbers: Vec<i32>,
+}
+
+/// The text of a statement, with the words and the numbers among its arguments that are a part of its [`Form`].
+type FormKey<'a> = (&'a str, Vec<&'a str>, Vec<i32>);
+
+/// Finds the forms of the statements in a run. Those are mostly the same few polls, whose text is read only once.
+#[derive(Default)]
+pub(super) struct Forms<'a>(FxHashMap<FormKey<'a>, Rc<Form>>);
+
+impl<'a> Forms<'a> {
+    pub(super) fn of(&mut self, statement: &'a Statement, dialect: Dialect) -> Rc<Form> {
+        let Statement { sql, args, .. } = statement;
+        let words = args.iter().filter_map(Value::as_str);
+        let words = words.filter(|it| !has_digit(it)).collect();
+        let numbers = small_numbers(args.iter().map(Value::to_string)).collect();
+        let entry = self.0.entry((sql, words, numbers));
+        Rc::clone(entry.or_insert_with_key(|(_, _, of_args)| {
+            let words = tokens(sql, dialect).map(|word| word.trim_matches('\''));
+            Rc::new(Form {
+                pattern: pattern(sql, args, dialect),
+                numbers: small_numbers(words).chain(of_args.clone()).collect(),
+            })
+        }))
+    }
 }
 
 /// The statements that one session has prepared with `PREPARE`, by their names.
 #[derive(Default)]
-pub(super) struct PreparedStatements(BTreeMap<String, Definition>);
+pub(super) struct PreparedStatements {
+    definitions: BTreeMap<String, Definition>,
+    /// The texts that are known to have neither a `PREPARE` nor an `EXECUTE`.
+    plain: FxHashSet<Arc<str>>,
+}
 
 struct Definition {
     /// The whole `PREPARE` statement.
@@ -54,10 +90,14 @@ impl PreparedStatements {
     /// records the `PREPARE` statements, unless the text `has_failed`.
     pub(super) fn follow(
         &mut self,
-        sql: &str,
+        sql: &Arc<str>,
         dialect: Dialect,
         has_failed: bool,
     ) -> Option<Resolved> {
+        if self.plain.contains(sql) {
+            return None;
+        }
+        let mut is_plain = true;
         let mut texts = Vec::new();
         let mut prepared = Vec::new();
         let mut executed = BTreeMap::new();
@@ -65,21 +105,23 @@ impl PreparedStatements {
             let end = part.tokens().len();
             let mut text = part.text(0..end).to_owned();
             let name = part.tokens().get(1).and_then(|token| token.name());
+            is_plain &= !matches!(part.keyword(0), Some("prepare" | "execute"));
             match (part.keyword(0), name) {
                 (Some("prepare"), Some(name)) if !has_failed => {
                     // MySQL has `PREPARE name FROM 'text'` in place of `PREPARE name AS text`.
                     let body = part
                         .find(2, &["as"])
                         .map(|at| part.text(at + 1..end).to_owned());
-                    self.0.remove(name);
+                    self.definitions.remove(name);
                     if let Some(body) = body.or_else(|| part.string(3)) {
                         let sql = text.clone();
-                        self.0.insert(name.to_owned(), Definition { sql, body });
+                        self.definitions
+                            .insert(name.to_owned(), Definition { sql, body });
                     }
                     prepared.push(name.to_owned());
                 }
                 (Some("execute"), Some(name)) => {
-                    if let Some(definition) = self.0.get(name) {
+                    if let Some(definition) = self.definitions.get(name) {
                         text.clone_from(&definition.body);
                         executed.insert(name.to_owned(), definition.sql.clone());
                     }
@@ -88,6 +130,7 @@ impl PreparedStatements {
             }
             texts.push(text);
         }
+        self.plain.extend(is_plain.then(|| Arc::clone(sql)));
         (!executed.is_empty()).then(|| {
             executed.retain(|name, _| !prepared.contains(name));
             Resolved {
@@ -156,6 +199,34 @@ mod tests {
     }
 
     #[test]
+    fn polls_that_differ_only_in_their_times_share_a_form() {
+        let poll = |state: &str, limit, micros| {
+            let args = vec![
+                Value::text(state),
+                Value::Int(limit),
+                Value::TimestampTz(micros),
+            ];
+            Statement::new("SELECT 7, ?, ?, ?", args)
+        };
+        let polls = [
+            poll("ready", 1, 0),
+            poll("ready", 1, 1_000),
+            poll("failed", 1, 0),
+            poll("ready", 2, 0),
+        ];
+        let mut forms = Forms::default();
+        let [first, later, failed, larger] =
+            polls.each_ref().map(|it| forms.of(it, Dialect::Postgres));
+        assert!(Rc::ptr_eq(&first, &later));
+        assert_ne!(first.pattern, failed.pattern);
+        assert_eq!(first.pattern, larger.pattern);
+        assert_eq!(
+            (&first.numbers[..], &larger.numbers[..]),
+            (&[7, 1][..], &[7, 2][..])
+        );
+    }
+
+    #[test]
     fn an_execute_stands_for_the_statement_that_its_session_has_prepared() {
         for (dialect, prepare) in [
             (
@@ -165,10 +236,10 @@ mod tests {
             (Dialect::MySql, "PREPARE take FROM 'SELECT id FROM job'"),
         ] {
             let mut session = PreparedStatements::default();
-            assert_eq!(session.follow("EXECUTE take", dialect, true), None);
-            assert_eq!(session.follow(prepare, dialect, false), None);
+            assert_eq!(session.follow(&"EXECUTE take".into(), dialect, true), None);
+            assert_eq!(session.follow(&prepare.into(), dialect, false), None);
             assert_eq!(
-                session.follow("PREPARE take AS SELECT 1", dialect, true),
+                session.follow(&"PREPARE take AS SELECT 1".into(), dialect, true),
                 None
             );
             let expected = Resolved {
@@ -176,7 +247,7 @@ mod tests {
                 definitions: vec![prepare.to_owned()],
             };
             assert_eq!(
-                session.follow("BEGIN; EXECUTE take", dialect, false),
+                session.follow(&"BEGIN; EXECUTE take".into(), dialect, false),
                 Some(expected)
             );
         }

@@ -186,10 +186,7 @@ impl<'a> Narrator<'a> {
             is_job && *chain != insert.chain && !self.is_inserted_with(*chain, insert)
         };
         let used_by = |call: &Call<'_>| run.used(call).into_iter().filter(is_candidate);
-        let together = run
-            .calls
-            .iter()
-            .filter(|it| it.transaction == insert.transaction);
+        let together = run.calls_in(insert.transaction, call.connection);
         let mut used = BTreeSet::from_iter(together.flat_map(used_by));
         let jobs =
             BTreeSet::from_iter(used.iter().map(|chain| self.owners.get(chain).ok_or(chain)));

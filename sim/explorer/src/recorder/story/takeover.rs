@@ -9,7 +9,7 @@ use rowlock_model::episodes::ENQUEUE;
 use rowlock_model::story::{Entry, Fault, Happening, Takeover};
 
 use super::run::{Call, Write};
-use super::statements::small_numbers;
+use super::statements::Forms;
 use super::subject::Narrator;
 use super::values::has_time;
 
@@ -132,11 +132,12 @@ impl<'a> Narrator<'a> {
         let then = run.log.steps[claim.step].micros;
         // A program may pass its own time as an argument, so an execution from before the advance is used. If
         // another number differs too, such as a version, that could be why it does not find the row.
-        let numbers = |call: &Call<'_>| small_numbers(call.statement, run.log.dialect);
+        let mut forms = Forms::default();
+        let form = forms.of(call.statement, run.log.dialect);
         let earlier = run.calls.iter().rfind(|other| {
             other.id == call.id
                 && run.log.steps[other.start].micros <= then
-                && numbers(other) == numbers(call)
+                && forms.of(other.statement, run.log.dialect).numbers == form.numbers
                 && has_time(other.statement, run.log.dialect)
         });
         let Some(row) = claim.new.map(|row| (claim.chain, row)) else {

@@ -165,7 +165,7 @@ impl Narrator<'_> {
                 .iter()
                 .map(|arg| self.datum(arg))
                 .collect(),
-            source: call.source.clone(),
+            source: call.source.as_deref().cloned(),
         }
     }
 

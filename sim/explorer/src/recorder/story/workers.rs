@@ -122,6 +122,8 @@ impl<'a> Narrator<'a> {
         let mut channels = BTreeSet::new();
         let mut listened = None;
         let mut lost = None;
+        // The texts that are known to have no `LISTEN` or `UNLISTEN`.
+        let mut irrelevant = BTreeSet::new();
         for call in own
             .iter()
             .filter(|call| matches!(call.outcome, Some(Outcome::Done(_))))
@@ -133,6 +135,9 @@ impl<'a> Narrator<'a> {
                 lost = Some((*closing, std::mem::take(&mut channels)));
                 listened = None;
             }
+            if !irrelevant.insert(call.sql()) {
+                continue;
+            }
             for statement in run.parsed(call) {
                 let channel = statement.tokens().get(1).and_then(|token| token.name());
                 match (statement.keyword(0), channel) {
@@ -142,8 +147,9 @@ impl<'a> Narrator<'a> {
                     }
                     (Some("unlisten"), Some(channel)) => _ = channels.remove(channel),
                     (Some("unlisten"), None) => channels.clear(),
-                    _ => {}
+                    _ => continue,
                 }
+                irrelevant.remove(call.sql());
             }
         }
         let closing = closings
