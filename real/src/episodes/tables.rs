@@ -22,7 +22,7 @@ const VERSION: &str = "concat(t.tableoid, t.ctid, t.xmin)";
 /// A table that exists, with the copy of its rows.
 #[derive(Clone, Debug)]
 struct Watched {
-    /// Its index among the [tables](Tables::known) that have ever existed.
+    /// Its index among the [tables](Contents::known) that have ever existed.
     number: usize,
     /// The SQL that names it in a `FROM` clause.
     item: String,
@@ -42,27 +42,29 @@ impl Watched {
     }
 }
 
+/// The tables of a database with their rows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Contents {
+    /// The tables that have existed at any time. [`RowChange::table`] is an index into this list.
+    pub(super) known: Vec<RecordedTable>,
+    watched: Vec<Watched>,
+    /// The fingerprint of `pg_class` when the tables were last listed.
+    catalog: Vec<Value>,
+}
+
 /// The copy that an earlier run has made at its start. Every run starts from the same template, so the next one only
 /// needs to verify it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct FirstCopy {
-    known: Vec<RecordedTable>,
-    watched: Vec<Watched>,
-    catalog: Vec<Value>,
-}
+pub(super) struct FirstCopy(Contents);
 
 /// A copy of the committed rows of one run.
 #[derive(Debug)]
 pub(super) struct Tables {
     session: DbSession,
     info: &'static DbmsInfo,
-    /// The tables that have existed at any time. [`RowChange::table`] is an index into this list.
-    pub(super) known: Vec<RecordedTable>,
-    watched: Vec<Watched>,
+    pub(super) contents: Contents,
     /// The server's snapshot when the copy was last complete. It changes whenever a writing transaction ends.
     snapshot: Option<Value>,
-    /// The fingerprint of `pg_class` when the tables were last listed.
-    catalog: Vec<Value>,
     /// The tables whose fingerprints the prepared statement of the session returns.
     prepared: Vec<String>,
 }
@@ -106,26 +108,15 @@ pub(super) fn pair(
 impl Tables {
     /// Copies the tables of `database`. It fetches only what differs from `first`, and then updates that for the next run.
     pub(super) fn read(database: &Database, first: &mut FirstCopy) -> Result<Tables, Halt> {
-        let FirstCopy {
-            known,
-            watched,
-            catalog,
-        } = std::mem::take(first);
         let mut tables = Tables {
             session: database.connect_observer()?,
             info: database.dbms.info(),
-            known,
-            watched,
+            contents: std::mem::take(&mut first.0),
             snapshot: None,
-            catalog,
             prepared: Vec::new(),
         };
         tables.compare()?;
-        *first = FirstCopy {
-            known: tables.known.clone(),
-            watched: tables.watched.clone(),
-            catalog: tables.catalog.clone(),
-        };
+        first.0.clone_from(&tables.contents);
         Ok(tables)
     }
 
@@ -156,7 +147,8 @@ impl Tables {
 
     /// Returns the rows of each table that exists, with the index of the table.
     pub(super) fn rows(&self) -> impl Iterator<Item = (usize, Vec<Row>)> {
-        self.watched
+        self.contents
+            .watched
             .iter()
             .map(|table| (table.number, table.rows.values().cloned().collect()))
     }
@@ -172,12 +164,16 @@ impl Tables {
         let catalog = self
             .fingerprints(&["pg_catalog.pg_class".to_owned()])?
             .concat();
-        if catalog != self.catalog {
+        if catalog != self.contents.catalog {
             self.list()?;
-            self.catalog = catalog;
+            self.contents.catalog = catalog;
         }
         let suspects = self.may_have_changed();
-        let items = Vec::from_iter(suspects.iter().map(|at| self.watched[*at].item.clone()));
+        let items = Vec::from_iter(
+            suspects
+                .iter()
+                .map(|at| self.contents.watched[*at].item.clone()),
+        );
         let (fingerprints, result) = match self.repeated_fingerprints(&items) {
             Ok(all) => (Vec::from_iter(all.into_iter().map(Some)), Ok(())),
             // One locked table must not hide the changes of the others.
@@ -189,10 +185,11 @@ impl Tables {
             }
         };
         for (at, fingerprint) in suspects.into_iter().zip(fingerprints) {
-            if let Some(fingerprint) = fingerprint.filter(|it| *it != self.watched[at].fingerprint)
+            if let Some(fingerprint) =
+                fingerprint.filter(|it| *it != self.contents.watched[at].fingerprint)
             {
                 changes.extend(self.copy(at)?);
-                self.watched[at].fingerprint = fingerprint;
+                self.contents.watched[at].fingerprint = fingerprint;
             }
         }
         self.snapshot = snapshot.filter(|_| result.is_ok());
@@ -201,8 +198,8 @@ impl Tables {
 
     /// Returns the indexes of the watched tables, except those that are still without a page.
     fn may_have_changed(&mut self) -> Vec<usize> {
-        let all = 0..self.watched.len();
-        let heaps = self.watched.iter().filter_map(Watched::empty_heap);
+        let all = 0..self.contents.watched.len();
+        let heaps = self.contents.watched.iter().filter_map(Watched::empty_heap);
         let heaps = Vec::from_iter(heaps.map(|oid| oid.to_string())).join(",");
         if heaps.is_empty() {
             return all.collect();
@@ -217,7 +214,7 @@ impl Tables {
         };
         let filled = BTreeSet::from_iter(filled.rows.iter().filter_map(|row| row[0].as_int()));
         all.filter(|at| {
-            self.watched[*at]
+            self.contents.watched[*at]
                 .empty_heap()
                 .is_none_or(|oid| filled.contains(&oid))
         })
@@ -255,27 +252,29 @@ impl Tables {
     fn list(&mut self) -> Result<(), DbError> {
         let listed = self.session.query(self.info.tables, &[])?;
         let columns = self.session.query(self.info.columns, &[])?;
-        let mut earlier = std::mem::take(&mut self.watched);
+        let mut earlier = std::mem::take(&mut self.contents.watched);
         for row in listed.rows.iter() {
             let name: Arc<str> = row[0].to_string().into();
             let number = self
+                .contents
                 .known
                 .iter()
                 .position(|table| table.name == name)
                 .unwrap_or_else(|| {
-                    self.known.push(RecordedTable {
+                    self.contents.known.push(RecordedTable {
                         name,
                         ..RecordedTable::default()
                     });
-                    self.known.len() - 1
+                    self.contents.known.len() - 1
                 });
             let key = columns
                 .rows
                 .iter()
                 .filter(|column| column[0] == row[0] && column[3] == Value::Int(1));
-            self.known[number].key = key.map(|column| column[2].to_string().into()).collect();
+            self.contents.known[number].key =
+                key.map(|column| column[2].to_string().into()).collect();
             let copy = earlier.iter_mut().find(|table| table.number == number);
-            self.watched.push(Watched {
+            self.contents.watched.push(Watched {
                 number,
                 item: row[1].to_string(),
                 heap: row[2].as_int(),
@@ -292,7 +291,7 @@ impl Tables {
     fn copy(&mut self, at: usize) -> Result<Vec<RowChange>, DbError> {
         let Watched {
             number, item, rows, ..
-        } = &mut self.watched[at];
+        } = &mut self.contents.watched[at];
         let list = format!("SELECT coalesce(string_agg({VERSION}, ' '), '') FROM {item} AS t");
         let list = self
             .session
@@ -324,7 +323,7 @@ impl Tables {
             rows.insert(row[0].to_string(), Arc::clone(&values));
             added.push(values);
         }
-        let table = &mut self.known[*number];
+        let table = &mut self.contents.known[*number];
         table.columns = fetched.columns[1..]
             .iter()
             .map(|column| column.name.clone())
@@ -369,7 +368,7 @@ mod tests {
                 let changes = tables.compare().unwrap().changes;
                 let names = changes
                     .iter()
-                    .map(|it| &*tables.known[it.table as usize].name);
+                    .map(|it| &*tables.contents.known[it.table as usize].name);
                 assert_eq!(Vec::from_iter(names), changed, "{sql}");
             };
             for (sql, changed) in [

@@ -122,7 +122,7 @@ impl<'a> ProxyTestbed<'a> {
         let on_server = run
             .tables
             .as_mut()
-            .map(|tables| std::mem::take(&mut tables.get_mut().known));
+            .map(|tables| std::mem::take(&mut tables.get_mut().contents.known));
         let tables = on_server.or(run.file.map(|file| file.tables));
         let log = run.log.close(execution, tables.unwrap_or_default());
         self.counts.program_runs += log.starts();
