@@ -11,8 +11,8 @@
 //! A fork differs from a real start in its memory addresses, and in the secret for Python's hashes, which determines
 //! the order of a set of strings. A search repeats a few seeds, so each gets a prelude with its own secret. In episodes,
 //! every start has a new seed, which selects one of `SECRETS_PER_PROCESS` preludes. The caller must therefore compare
-//! forks with real starts, and repeat a failure with real starts. Nothing is forked unless it has [entered](Forks::enter)
-//! a value of [`Forks`].
+//! forks with real starts, repeat a failure with real starts, and state [that bound](Forks::secrets_per_process) with a
+//! pass. Nothing is forked unless it has [entered](Forks::enter) a value of [`Forks`].
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -26,6 +26,7 @@ use rowlock_supervisor::{Config, Environment, Network, Prelude, Supervisor};
 
 use crate::files::PrivateView;
 use crate::instance::wait_for;
+use crate::language::Language;
 use crate::process::{Addresses, Process};
 use crate::sockets::Sockets;
 use crate::{Endpoint, Files, Kind, Program, StackLogging, events, idle_signal, python, watchdog};
@@ -119,6 +120,8 @@ struct Shared {
     searches: Switch,
     episodes: Switch,
     is_refuted: AtomicBool,
+    /// Whether episodes have ever forked. Their switch forgets that.
+    has_shared_secret: AtomicBool,
     /// The number of points in the prelude of each command that could be forked, once it has been measured.
     lengths: Mutex<HashMap<u64, Outcome<u32>>>,
     /// The number of starts that searches have made with each key.
@@ -196,6 +199,26 @@ impl Forks {
         self.0.is_allowed && !lock(&self.0.lengths).is_empty()
     }
 
+    /// Records a start that could be a fork. Returns `false` if a search has to make a real one nevertheless.
+    fn note_start(&self, key: &Key, purpose: Purpose) -> bool {
+        lock(&self.0.lengths).entry(key.0).or_default();
+        if purpose != Purpose::Search {
+            return true;
+        }
+        let mut starts = lock(&self.0.starts);
+        let is_forked = |count: &&u32| **count > REAL_STARTS_PER_SEED;
+        let is_full = starts.values().filter(is_forked).count() >= SEARCH_PRELUDES_MAX;
+        let count = starts.entry(key.clone()).or_default();
+        *count += u32::from(*count < REAL_STARTS_PER_SEED || !is_full);
+        *count > REAL_STARTS_PER_SEED
+    }
+
+    /// Returns the number of secrets for hashes to which forks have limited each worker in episodes, if they have.
+    pub fn secrets_per_process(&self) -> Option<u64> {
+        let has_shared = self.0.has_shared_secret.load(SeqCst);
+        has_shared.then_some(SECRETS_PER_PROCESS)
+    }
+
     /// Records that a fork has behaved differently from a real start.
     pub fn refute(&self) {
         self.0.is_refuted.store(true, SeqCst);
@@ -255,11 +278,10 @@ impl<'a> Start<'a> {
             return None;
         };
         let environment = config.environment.filter(|it| it.has_virtual_time)?;
-        let executable = crate::process::executable(argv.first()?, directory.as_deref()).ok()?;
         let is_suitable = config.network.is_some()
             && config.sqlite.is_none()
             && program.stack_logging == StackLogging::Off
-            && python::starts_python(&executable);
+            && program.language() == Language::Python;
         is_suitable.then_some(())?;
         let mut hasher = DefaultHasher::new();
         let dialect = program.protocol.default_port();
@@ -272,15 +294,7 @@ impl<'a> Start<'a> {
             Purpose::RealEpisodes => name.as_ref().map(|_| environment.seed)?,
         };
         let key = (hasher.finish(), name, seed);
-        lock(&forks.0.lengths).entry(key.0).or_default();
-        if purpose == Purpose::Search {
-            let mut starts = lock(&forks.0.starts);
-            let is_forked = |count: &&u32| **count > REAL_STARTS_PER_SEED;
-            let is_full = starts.values().filter(is_forked).count() >= SEARCH_PRELUDES_MAX;
-            let count = starts.entry(key.clone()).or_default();
-            *count += u32::from(*count < REAL_STARTS_PER_SEED || !is_full);
-            (*count > REAL_STARTS_PER_SEED).then_some(())?;
-        }
+        forks.note_start(&key, purpose).then_some(())?;
         Some(Start {
             forks,
             purpose,
@@ -319,6 +333,9 @@ impl<'a> Start<'a> {
         let mut fork = fork.ok()?;
         fork.prelude = Some(Arc::clone(&frozen));
         switch.has_forked.store(true, SeqCst);
+        if self.purpose != Purpose::Search {
+            self.forks.0.has_shared_secret.store(true, SeqCst);
+        }
         Some(fork)
     }
 

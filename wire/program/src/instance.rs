@@ -104,6 +104,9 @@ pub struct Instance {
     /// This is set when a program with virtual time is found idle, since no timer can then wake it.
     /// It is cleared by any traffic, and whenever the caller waits for the program.
     is_settled: bool,
+    /// How much of the log, and of the rest of the output, [has been taken](Self::take_new_output).
+    taken_log_bytes: usize,
+    taken_other_bytes: usize,
     has_exited: bool,
     has_failed: bool,
     /// What is known about the program's database apart from its connections to Rowlock, such as
@@ -145,6 +148,7 @@ impl Instance {
             is_server_down,
             sqlite,
             in_memory: _,
+            language: _,
         } = program;
         if let Some(scanning) = Scanning::current().filter(|_| !services.is_empty()) {
             scanning.examine(services);
@@ -224,7 +228,7 @@ impl Instance {
         let fork = crate::forks::Start::plan(program, &config);
         rowlock_model::work::charge(match fork {
             Some(_) => crate::price::PRELUDE_STEPS,
-            None => crate::price::of(kind),
+            None => crate::price::of(program),
         });
         let fork = fork.and_then(|start| start.fork(endpoint, &config, view.as_ref(), &variables));
         let mut process = match fork {
@@ -269,6 +273,8 @@ impl Instance {
             has_virtual_time: false,
             server_clock: None,
             is_settled: false,
+            taken_log_bytes: 0,
+            taken_other_bytes: 0,
             has_exited: false,
             has_failed: false,
             database: DatabaseUse::Unknown,
@@ -758,11 +764,7 @@ impl Instance {
     /// [`Denial`], and another line if the program has failed after using its own [`SqliteFile`].
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
-        let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
-        let sqlite = match self.database_use().sqlite_file() {
-            Some(file) if has_failed => file.output_line(),
-            _ => String::new(),
-        };
+        let sqlite = self.line_on_sqlite();
         // Callers take whatever follows the text that they have already seen for new output, so the
         // position of each added line must not shift that text.
         match &self.http {
@@ -771,6 +773,34 @@ impl Instance {
                 denials + &sqlite + &client.visible_output(&output)
             }
             None => output + &sqlite,
+        }
+    }
+
+    /// Returns what has been added to the [`output`](Self::output) since the last call. The cost does not depend on
+    /// the earlier output, unless the program is an HTTP server.
+    pub fn take_new_output(&mut self) -> String {
+        let mut new = String::new();
+        let whole = if self.http.is_some() {
+            self.output()
+        } else {
+            // The pipes were emptied after the program had fallen asleep.
+            if !self.is_settled {
+                self.process.output.read();
+            }
+            let log = self.process.explained_log();
+            new = log.text_after(&mut self.taken_log_bytes);
+            self.line_on_sqlite()
+        };
+        let taken = std::mem::replace(&mut self.taken_other_bytes, whole.len());
+        new + whole.get(taken..).unwrap_or_default()
+    }
+
+    /// Returns the line that is added to the output if the program has failed after using its own [`SqliteFile`].
+    fn line_on_sqlite(&self) -> String {
+        let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
+        match self.database_use().sqlite_file() {
+            Some(file) if has_failed => file.output_line(),
+            _ => String::new(),
         }
     }
 
@@ -865,7 +895,7 @@ impl Instance {
 
     fn raw_output(&mut self) -> String {
         match self.http {
-            None if self.is_still() => self.process.explained_log(),
+            None if self.is_still() => self.process.explained_log().text(),
             None => self.process.explained_output(),
             Some(_) => {
                 self.process.output.read();

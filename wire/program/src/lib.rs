@@ -40,6 +40,7 @@ mod idle;
 mod idle_signal;
 mod in_memory;
 mod instance;
+mod language;
 mod listener;
 mod network;
 mod output;
@@ -64,7 +65,7 @@ mod watchdog;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rowlock_model::Dialect;
 use rowlock_model::call_stack::CallStack;
@@ -131,6 +132,7 @@ pub struct Program {
     sqlite: Option<(sqlite::ScheduledFile, usize)>,
     /// The function that starts the program, if it runs [in memory](Program::in_memory).
     in_memory: Option<InMemory>,
+    language: Arc<OnceLock<language::Language>>,
 }
 
 /// Whether the instances of a program load a stack logger, which is a hook that records the call
@@ -323,6 +325,7 @@ impl Program {
             is_server_down: false,
             sqlite: None,
             in_memory: None,
+            language: Arc::default(),
         }
     }
 

@@ -20,11 +20,14 @@ const LOG_LIMIT_BYTES: usize = 64 << 10;
 pub(crate) struct Log {
     tail: VecDeque<u8>,
     is_truncated: bool,
+    /// The number of bytes that have been appended.
+    length: usize,
 }
 
 impl Log {
     pub(crate) fn append(&mut self, bytes: &[u8]) {
         self.tail.extend(bytes);
+        self.length += bytes.len();
         let excess = self.tail.len().saturating_sub(LOG_LIMIT_BYTES);
         self.tail.drain(..excess);
         self.is_truncated |= excess > 0;
@@ -33,6 +36,17 @@ impl Log {
     fn append_log(&mut self, mut later: Log) {
         self.append(later.tail.make_contiguous());
         self.is_truncated |= later.is_truncated;
+    }
+
+    /// Returns the text after `position`, and moves that to the end of the log.
+    pub(crate) fn text_after(&self, position: &mut usize) -> String {
+        let new = self.length.saturating_sub(*position);
+        *position = self.length;
+        if new >= self.tail.len() {
+            return self.text();
+        }
+        let bytes = Vec::from_iter(self.tail.range(self.tail.len() - new..).copied());
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     pub(crate) fn text(&self) -> String {
@@ -161,5 +175,28 @@ impl Output {
     pub(crate) fn is_ready(&self, ready: &Ready) -> bool {
         let mut pipes = self.stdout.pipe.iter().chain(&self.stderr.pipe);
         pipes.any(|pipe| ready.contains(pipe))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_text_is_found_even_if_the_log_is_full() {
+        let mut log = Log::default();
+        let mut position = 0;
+        for poll in 0..LOG_LIMIT_BYTES / 4 {
+            let line = format!("poll {poll}\n");
+            log.append(line.as_bytes());
+            assert_eq!(log.text_after(&mut position), line);
+        }
+        assert_eq!(log.text_after(&mut position), "");
+        log.append(&[b'x'; LOG_LIMIT_BYTES]);
+        log.append(b" end");
+        assert_eq!(
+            log.text_after(&mut position),
+            "[earlier output omitted]\nend"
+        );
     }
 }

@@ -20,7 +20,7 @@ use crate::events::{self, Events};
 use crate::files::PrivateView;
 use crate::fork::{Control, ForkRequest};
 use crate::forks::Frozen;
-use crate::output::{Output, Pipes};
+use crate::output::{Log, Output, Pipes};
 use crate::price::FORK_STEPS;
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
@@ -442,18 +442,18 @@ impl Process {
     /// blocked, so that the explanation appears next to the program's own errors.
     pub(crate) fn explained_output(&mut self) -> String {
         self.output.read();
-        self.explained_log()
+        self.explained_log().text()
     }
 
-    /// Like [`explained_output`](Self::explained_output), for a program whose pipes are known to be empty.
-    pub(crate) fn explained_log(&mut self) -> String {
+    /// Returns the log of [`explained_output`](Self::explained_output), without reading the pipes.
+    pub(crate) fn explained_log(&mut self) -> &Log {
         let denials = self.denials();
         let log = self.output.log();
         for denial in denials.iter().skip(self.denials) {
             log.append(denial.output_line().as_bytes());
             self.denials += 1;
         }
-        log.text()
+        log
     }
 
     /// Returns how the first process ended, or `None` while it runs.

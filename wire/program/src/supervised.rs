@@ -47,7 +47,7 @@ impl Supervised {
             database: endpoint,
             http_port: None,
         };
-        rowlock_model::work::charge(crate::price::of(&program.kind));
+        rowlock_model::work::charge(crate::price::of(program));
         Process::start(&program.kind, addresses, config, None, &[]).map(Supervised)
     }
 

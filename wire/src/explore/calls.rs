@@ -27,6 +27,13 @@ pub(super) struct RecordedCall {
     pub(super) request: Arc<Call>,
 }
 
+/// Two values are equal only if they stand for one call of one run.
+impl PartialEq for RecordedCall {
+    fn eq(&self, other: &RecordedCall) -> bool {
+        self.number == other.number && Arc::ptr_eq(&self.request, &other.request)
+    }
+}
+
 impl RecordedCall {
     pub(super) fn new(number: usize, request: Call) -> RecordedCall {
         RecordedCall {

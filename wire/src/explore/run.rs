@@ -6,20 +6,20 @@
 mod backend;
 mod deferred;
 mod episodes;
+mod local_names;
 mod timers;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use regex::{Captures, Regex};
 use rowlock_engine::limits::count_work;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_model::Dialect;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
-use rowlock_model::{Dialect, sql_text};
 use rowlock_program::driver::{Driven, Input, Reaction};
 use rowlock_program::{
     Activity, Admission, Call, ConnectionId, Ending, Environment, Exit, Files, GoWrite, Instance,
@@ -28,6 +28,7 @@ use rowlock_program::{
 use rowlock_testbed::programs::{MissedPolls, Reply};
 
 use self::deferred::Deferred;
+use self::local_names::LocalNames;
 pub(super) use self::timers::{Waking, last_silent_timer};
 use super::calls::{Exchange, RecordedCall};
 use super::clock::real_time_micros;
@@ -45,7 +46,7 @@ use crate::{ClientConnection, Demand, Greeting};
 pub const START_WORK: Duration = Duration::from_millis(20);
 
 /// The actions of a program between two replies.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Behavior {
     /// The SQL dialect of the program's statements.
     pub(super) dialect: Dialect,
@@ -258,10 +259,7 @@ pub(super) struct Run {
     /// Whether the program is an HTTP server that was stopped after its last response.
     is_stopped: bool,
     exit: Option<Exit>,
-    /// The number of bytes of output that have been reported.
-    printed: usize,
-    /// The generated savepoint and cursor names seen so far.
-    names: Vec<String>,
+    names: LocalNames,
     events: Vec<Arc<str>>,
     /// Whether the program has sent `LISTEN`.
     listens: bool,
@@ -326,8 +324,7 @@ impl Run {
             responses: Vec::new(),
             is_stopped: false,
             exit: None,
-            printed: 0,
-            names: Vec::new(),
+            names: LocalNames::default(),
             events: Vec::new(),
             listens: false,
             may_be_stalled: false,
@@ -598,7 +595,7 @@ impl Run {
             Some(session) => (session, String::new()),
             None => (usize::MAX, format!("{:?}", request.masked())),
         });
-        let mut requests = Vec::new();
+        let mut requests = Vec::with_capacity(new.len());
         let mut stacks = Vec::new();
         let mut go_writes = Vec::new();
         for (request, link, id) in new {
@@ -616,10 +613,7 @@ impl Run {
                 let write = instance.go_write(id).filter(|_| is_last);
                 go_writes.extend(write.map(|write| (session, write)));
             }
-            requests.push((
-                session,
-                rename_local_object(request, self.greeting.dialect, &mut self.names),
-            ));
+            requests.push((session, self.names.rename(request, self.greeting.dialect)));
         }
         let mut closed = std::mem::take(&mut self.closed);
         closed.retain(|_| exit.is_none() || self.is_stopped);
@@ -695,12 +689,7 @@ impl Run {
         let Some(instance) = self.program.instance_mut() else {
             return String::new();
         };
-        let all = instance.output();
-        let printed = std::mem::replace(&mut self.printed, all.len());
-        hide_port(
-            all.get(printed..).unwrap_or_default(),
-            instance.endpoint().port,
-        )
+        hide_port(&instance.take_new_output(), instance.endpoint().port)
     }
 }
 
@@ -714,53 +703,4 @@ fn hide_port(text: &str, port: u16) -> String {
         .fold(text.to_owned(), |text, before| {
             text.replace(&format!("{before}{port}"), &format!("{before}PORT"))
         })
-}
-
-/// A statement that names a savepoint or a cursor, and the name.
-static LOCAL_OBJECT: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r#"(?xi-u)^(\s*(?:
-          (?:RELEASE|ROLLBACK(?:\s+(?:WORK|TRANSACTION))?\s+TO)(?:\s+SAVEPOINT)?
-        | SAVEPOINT | DECLARE | CLOSE | (?:FETCH|MOVE)(?:\s+[+-]?\w+){0,3}
-        )\s+)("[\w-]*[[:xdigit:]]{6}[\w-]*"|`[\w-]*[[:xdigit:]]{6}[\w-]*`|\w*[[:xdigit:]]{6}\w*)"#;
-    Regex::new(pattern).expect("the pattern is valid")
-});
-
-/// Numbers the savepoints and cursors whose names look generated. Frameworks put thread IDs and
-/// random numbers into these names, which no other session can observe.
-fn rename_local_object(
-    mut request: ClientRequest,
-    dialect: Dialect,
-    names: &mut Vec<String>,
-) -> ClientRequest {
-    let sql = match &mut request {
-        ClientRequest::Query(sql) => sql,
-        ClientRequest::Extended(statement, _) => &mut statement.sql,
-    };
-    let mut renamed = String::new();
-    let mut end = 0;
-    for range in sql_text::statements(sql, dialect) {
-        renamed.push_str(&sql[end..range.start]);
-        end = range.end;
-        let statement = LOCAL_OBJECT.replace(&sql[range], |found: &Captures<'_>| {
-            // This is the row count of a `FETCH` or `MOVE`.
-            if found[2].starts_with(|c: char| c.is_ascii_digit()) {
-                return found[0].to_owned();
-            }
-            let name = if found[2].starts_with(['"', '`']) {
-                found[2].trim_matches(['"', '`']).to_owned()
-            } else {
-                found[2].to_ascii_lowercase()
-            };
-            let known = names.iter().position(|known| *known == name);
-            let index = known.unwrap_or(names.len());
-            if known.is_none() {
-                names.push(name);
-            }
-            format!("{}generated_{}", &found[1], index + 1)
-        });
-        renamed.push_str(&statement);
-    }
-    renamed.push_str(&sql[end..]);
-    *sql = Arc::from(renamed);
-    request
 }

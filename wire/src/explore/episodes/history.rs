@@ -4,7 +4,7 @@
 //! The explorer can replay a history to explain a counterexample. It cannot try another input at an
 //! earlier point, because the program is not started again for that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,9 @@ use crate::{Greeting, protocol_of};
 /// The least time for which a program may be run again to collect its call stacks, even if the time
 /// limit of the check has been reached.
 const STACKS_GRACE: Duration = Duration::from_secs(5);
+
+/// The number of distinct reactions with which a new one is compared.
+const RECENT_BEHAVIORS: usize = 64;
 
 /// Identifies a step, that is, an input and the program's reaction to it, among the steps of all
 /// runs of a program.
@@ -79,8 +82,8 @@ pub(super) struct Step {
     /// When the input arrived, in microseconds since 1970.
     time: i64,
     /// The response of the HTTP service, if the input is an `Input::Response`.
-    exchange: Option<Exchange>,
-    pub(super) behavior: Behavior,
+    exchange: Option<Box<Exchange>>,
+    pub(super) behavior: Rc<Behavior>,
     /// When the program's first timer is due afterward.
     pub(super) timer_due: Option<i64>,
     /// Whether the program's outstanding statements only repeat a poll that finds nothing, because
@@ -104,7 +107,7 @@ impl Step {
     /// other statements than the original run.
     fn repeat(&self, run: &mut Run, limits: &ProgramLimits) -> Option<Behavior> {
         run.stop_at_events(self.stops_at_events);
-        let input = (&self.input, self.exchange.as_ref());
+        let input = (&self.input, self.exchange.as_deref());
         let behavior = deliver(run, input, self.time, limits).ok()?;
         are_alike(&behavior, &self.behavior).then_some(behavior)
     }
@@ -134,6 +137,9 @@ pub(super) struct Histories {
     /// Each step of any run, with the index of the run in `histories` and the step's index within
     /// that run.
     steps: Vec<(Rc<Step>, usize, usize)>,
+    /// The distinct reactions in the latest steps, the latest first. An idle worker repeats a few reactions many
+    /// thousands of times, and those steps share them.
+    recent: VecDeque<Rc<Behavior>>,
     /// The number of times that the program was started.
     pub(super) runs: u64,
     /// Whether the program is known to exit when its work is done: some run has exited successfully
@@ -201,6 +207,7 @@ impl Histories {
             seed,
             histories: Vec::new(),
             steps: Vec::new(),
+            recent: VecDeque::new(),
             runs: 0,
             ends_by_itself: false,
             has_outage: false,
@@ -353,13 +360,13 @@ impl Histories {
                 && behavior.calls.is_empty(),
             input,
             time,
-            exchange,
+            exchange: exchange.map(Box::new),
             timer_due: run.timer_due(),
             is_catching_up: run.is_between_missed_polls(),
             has_unread_job: run.has_unread_job(),
             stops_at_events: self.stops_at_events,
             stopped_event: run.stopped_event(),
-            behavior,
+            behavior: self.share(behavior),
         };
         let id = self.steps.len();
         let own = &mut self.histories[history];
@@ -367,6 +374,15 @@ impl Histories {
         self.steps.push((Rc::new(step), history, own.steps.len()));
         own.steps.push(id);
         Some(id)
+    }
+
+    fn share(&mut self, behavior: Behavior) -> Rc<Behavior> {
+        let at = self.recent.iter().position(|known| **known == behavior);
+        let known = at.and_then(|at| self.recent.remove(at));
+        let shared = known.unwrap_or_else(|| Rc::new(behavior));
+        self.recent.truncate(RECENT_BEHAVIORS - 1);
+        self.recent.push_front(Rc::clone(&shared));
+        shared
     }
 
     fn cut_off(&mut self, stop: &Stop) {
@@ -391,7 +407,7 @@ impl Histories {
                 Input::Timer => Stimulus::Timer,
                 _ => Stimulus::Other,
             };
-            (stimulus, &step.behavior)
+            (stimulus, &*step.behavior)
         });
         let react_in_time = |wait: Wait| {
             let limits = &self.client.limits;

@@ -50,6 +50,12 @@ pub struct GoWrite {
     return_addresses: Vec<u64>,
 }
 
+impl PartialEq for GoWrite {
+    fn eq(&self, other: &GoWrite) -> bool {
+        Arc::ptr_eq(&self.table, &other.table) && self.return_addresses == other.return_addresses
+    }
+}
+
 impl GoWrite {
     /// Returns `None` if the executable has no table of lines in a known format.
     pub(crate) fn new(stack: GoStack) -> Option<GoWrite> {
