@@ -86,13 +86,17 @@ def check(directory, forks, options=QUEUE, budget=4000, before_start=None):
     return Check(report, histories.read_text(), int(cost[1]), int(cost[2]))
 
 
-def compare(directory, start, library="", repetitions="1", extra="0", rest="", **settings):
-    """Requires the same report with and without forks. Returns both checks."""
+def write_worker(directory, start, library="", repetitions="1", extra="0", rest=""):
     worker = WORKER.format(start=start, repetitions=repetitions, extra=extra, rest=rest)
     (directory / "worker.py").write_text(worker)
     (directory / "library.py").write_text(library)
     (directory / "late.py").write_text("")
     (directory / "schema.sql").write_text("CREATE TABLE job (id int PRIMARY KEY)")
+
+
+def compare(directory, start, library="", repetitions="1", extra="0", rest="", **settings):
+    """Requires the same report with and without forks. Returns both checks."""
+    write_worker(directory, start, library, repetitions, extra, rest)
     forked, real = (check(directory, forks, **settings) for forks in ["on", "off"])
     assert forked.report == real.report
     return forked, real
@@ -160,6 +164,14 @@ real_id = os.readlink("/proc/self")
 @pytest.mark.long
 def test_episodes_on_a_real_server_fork(tmp_path, real_server):
     assert_same_runs(tmp_path, SOURCES["uuid"], options=[*QUEUE, "--real-server=always"])
+
+
+def test_the_scope_of_a_pass_states_the_hash_seeds_of_forks(tmp_path):
+    write_worker(tmp_path, "identity = 1")
+    clause = "3 hash seeds per Python worker in the random runs"
+    for forks in ["on", "off"]:
+        report = check(tmp_path, forks, options=[*QUEUE, "-v"], budget=2000).report
+        assert (clause in " ".join(report.split())) == (forks == "on")
 
 
 def test_a_start_that_may_be_a_fork_costs_fewer_steps(tmp_path):

@@ -21,15 +21,27 @@ pub(super) fn search_with_forks<E>(
         // Each repetition discards the earlier preludes and counts, so that it is charged the same steps.
         let forks = Forks::new(reach);
         let _entered = forks.enter(Purpose::Search);
-        let attempt = search()?;
+        let mut attempt = search()?;
         refute_if_different(&attempt);
         reach = if forks.are_refuted() {
             Reach::Nowhere
         } else if needs_real_starts(&attempt) {
             Reach::Episodes
         } else {
+            restrict_scope(&mut attempt, &forks);
             return Ok(attempt);
         };
+    }
+}
+
+/// States in the scope of `attempt` that its episodes have tried only a few orders of the sets in a Python worker.
+fn restrict_scope(attempt: &mut Attempt, forks: &Forks) {
+    if let Some(count) = forks.secrets_per_process()
+        && let Some(found) = attempt.found_mut()
+        && found.verdict.violation().is_none()
+    {
+        let clause = format!("{count} hash seeds per Python worker in the random runs");
+        found.scope.omissions.insert(clause);
     }
 }
 
