@@ -345,7 +345,8 @@ pub enum RowNote {
     /// No commit has followed the handler of a job, and the budget was too small to show that no worker takes
     /// the job again. That leaves the row without a fault unknown. In another row, a repetition would be excused.
     UnacknowledgedJob,
-    /// A job was acknowledged although its handler had failed, and the handler itself may have ignored the error.
+    /// The writes after a failed handler do not show what became of its job. For example, the job was acknowledged,
+    /// but the handler itself may have ignored the error.
     IgnoredFailure,
     /// Later jobs wait behind one that has failed, as they may by design in an ordered queue.
     BlockedQueue,

@@ -4,15 +4,14 @@ use rowlock_model::Dialect;
 use rowlock_model::episodes::LiveScope;
 use rowlock_model::fault::{FaultKind, RowNote, RowRun};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
-use rowlock_model::note::{Note, Setting};
+use rowlock_model::note::Note;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
-use rowlock_model::work::Allowance;
+use rowlock_model::work::{self, Allowance};
 
 use super::history::{Ending, Record};
 use super::judge::{Control, Tally, Unknown};
 use super::series::{Failure, Gaps, Halt, SavedEpisodes, Series, SeriesRun, WorkerProfile};
 use super::story::{self, StalledWorker};
-use super::time::{HORIZON, duration};
 use rowlock_testbed::{Error, FailedRun};
 
 /// The last changes to the result of a series, which must wait until the owner of the testbed has explained a violation.
@@ -51,11 +50,28 @@ pub(crate) fn conclude(
     shrinking_steps: &dyn Fn() -> u64,
 ) -> Result<(Exploration, Epilogue), Error> {
     let series = run.series;
+    let row = match &halt {
+        Some(Halt::Failed(failure)) => failure.finding.fault,
+        Some(Halt::Unknown(Unknown::NeedsGathering(fault))) => {
+            run.note_unwitnessed(
+                *fault,
+                "a property is violated if timers are late so that the workers wake up together",
+            );
+            series.fault
+        }
+        _ => series.fault,
+    };
+    // A violation in another row has ended the series before its witnesses.
+    if row != series.fault && row.is_some() {
+        run.note_open_suggestions();
+    }
     // The runs of the shrinker must not count.
-    let mut tally = std::mem::take(&mut run.judge.tally);
-    run.judge.tally.handlers.clone_from(&tally.handlers);
-    profile.add_dormant_states(&run.judge.dormant_states);
-    let statements = std::mem::take(&mut run.runner.statements);
+    let mut tally = std::mem::take(&mut run.trials.judge.tally);
+    run.trials.judge.tally.handlers.clone_from(&tally.handlers);
+    profile
+        .witnessed
+        .replace(run.trials.judge.witnessed.clone());
+    let statements = std::mem::take(&mut run.trials.runner.statements);
     let has_violation = matches!(halt, Some(Halt::Failed(_)));
     let mut notes = notes(&mut run, &tally, has_violation);
     let invalid_sql = tally.invalid_sql.as_ref().map(|(label, error)| {
@@ -65,8 +81,8 @@ pub(crate) fn conclude(
             error.message
         )
     });
-    let leftover = run.runner.testbed.leftover();
-    let mut counts = run.runner.testbed.counts();
+    let leftover = run.trials.runner.testbed.leftover();
+    let mut counts = run.trials.runner.testbed.counts();
     let mut counterexample = None;
     let verdict = match halt {
         Some(Halt::Error(error)) => match *error {
@@ -80,15 +96,13 @@ pub(crate) fn conclude(
         Some(Halt::Failed(mut failure)) => {
             if let steps @ 1.. = shrinking_steps() {
                 let _allowance = Allowance::part(steps);
+                let account = &mut run.trials.runner.account;
+                let reserve_end = account.reserve_end;
+                account.reserve_end = work::reserve_spent() + account.reserve_left().min(steps);
                 failure = run.shrink(failure)?;
+                run.trials.runner.account.reserve_end = reserve_end;
             }
-            let is_attributed = run.attribute_loss(&mut failure, shrinking_steps)?;
-            if !is_attributed && series.fault.is_none() {
-                let text = "a job was lost after Rowlock had let timers fire late, and it is unknown whether \
-                            that also happens with timers on time";
-                let row = tally.faults.row(None);
-                row.add_note(RowNote::SuspectedLoss, text.to_owned());
-            }
+            let failure = run.abridge(failure)?;
             let finding = &*failure.finding;
             tally.add_violation(finding);
             if let Some(faults) = failure.history.summary().double_fault() {
@@ -100,7 +114,7 @@ pub(crate) fn conclude(
             let violation = violation_with_story(&mut run, &failure)?;
             let episode = tally.counts.episodes;
             let (remarks, stall) = story::tell(
-                run.judge.roster(),
+                run.trials.judge.roster(),
                 (&failure.history, finding),
                 &violation,
                 (series.number, episode),
@@ -115,11 +129,11 @@ pub(crate) fn conclude(
             if let Unknown::SuspectedLoss(_) = reason {
                 add_suspected_loss(&mut run, &mut tally, profile)?;
             }
-            Verdict::stopped(unfinished_text(&reason, run.runner.steps_max))
+            Verdict::stopped(unfinished_text(&reason, run.trials.runner.steps_max))
         }
         None | Some(Halt::Unknown(_)) => match invalid_sql {
             Some(text) => Verdict::Vacuous(VacuousReason::NotExercised(text)),
-            None => sample_verdict(&run.gaps, tally.counts.episodes, run.begun),
+            None => sample_verdict(&run.gaps),
         },
     };
     // A later series adds nothing to what the sweep has shown about deadlines.
@@ -129,8 +143,8 @@ pub(crate) fn conclude(
     {
         profile.note_idle_time(micros);
     }
-    profile.transcript.replace(run.judge.transcript);
-    let testbed = run.runner.testbed;
+    profile.transcript.replace(run.trials.judge.transcript);
+    let testbed = run.trials.runner.testbed;
     let mut live = tally.counts.clone();
     testbed.add_coverage(&mut live, &statements.sent, &statements.committed);
     for query in &mut live.queries {
@@ -158,8 +172,8 @@ pub(crate) fn conclude(
 
 /// Returns the violation of `failure` with the story of its job.
 fn violation_with_story(run: &mut SeriesRun<'_>, failure: &Failure) -> Result<Violation, Error> {
-    let faults = story::lasting_faults(run.judge.roster(), &failure.history);
-    run.runner.testbed.violation(&FailedRun {
+    let faults = story::lasting_faults(run.trials.judge.roster(), &failure.history);
+    run.trials.runner.testbed.violation(&FailedRun {
         property: &failure.finding.property,
         steps: &failure.steps,
         later_steps: &failure.later_steps,
@@ -176,26 +190,30 @@ fn add_suspected_loss(
     tally: &mut Tally,
     profile: &WorkerProfile,
 ) -> Result<(), Error> {
-    let (end, summary) = run.judge.history().latest();
+    let (end, summary) = run.trials.judge.history().latest();
     let Record::Ended(Ending::Lost(lost)) = &end.record else {
         return Ok(());
     };
-    profile.note_missing_horizon(summary.episode.horizon.unwrap_or_default());
-    let finding = run.judge.finding_of_loss(lost, end.micros);
+    let so_far = summary.episode.horizon.unwrap_or_default();
+    profile.note_missing_steps(
+        so_far
+            .steps_for(run.trials.judge.horizon())
+            .max(2 * so_far.steps),
+    );
+    let finding = run.trials.judge.finding_of_loss(lost, end.micros);
     // The budget may have ended in the middle of a round, where a worker seems to have no timer.
-    let mut entries = run.judge.history().entries().iter();
+    let mut entries = run.trials.judge.history().entries().iter();
     let last_wait = entries.rfind(|entry| matches!(entry.record, Record::Waited { .. }));
     let later_steps = last_wait.map_or(0, |entry| entry.steps.saturating_sub(finding.end.steps));
     let mut failure = run.failure(finding);
     failure.later_steps.truncate(later_steps);
     let violation = violation_with_story(run, &failure)?;
     let fault = failure.finding.fault;
-    let (time, horizon) = story::wait(&failure.history).unwrap_or_default();
     let text = format!(
-        "{} within {time}, but the budget sufficed to follow every poll only for {}; some workers \
+        "{} while timers were late, but the budget sufficed to follow every poll only for {}; some workers \
          recover a job only after more polls",
         violation.detail,
-        horizon.text()
+        so_far.text()
     );
     tally.count_episode(fault);
     let row = tally.faults.row(fault);
@@ -204,10 +222,8 @@ fn add_suspected_loss(
     Ok(())
 }
 
-/// Returns the verdict of a series without a violation, of whose `begun` episodes `counted` have passed.
-fn sample_verdict(gaps: &Gaps, counted: u64, begun: u64) -> Verdict {
-    // A job in doubt is no sign of late timers, so a higher maximum delay would not help.
-    let punctual_episodes = counted + gaps.jobs_in_doubt;
+/// Returns the verdict of a series without a violation.
+fn sample_verdict(gaps: &Gaps) -> Verdict {
     if let Some(kind) = gaps.suspected_fault {
         Verdict::stopped(format!(
             "a job was lost when one worker ran alone after {}, but not without that fault; check that a \
@@ -215,12 +231,6 @@ fn sample_verdict(gaps: &Gaps, counted: u64, begun: u64) -> Verdict {
              remove `{kind}` from the faults if a job needs several workers",
             kind.with_article()
         ))
-    } else if gaps.discarded.is_some() && 2 * punctual_episodes < begun {
-        Verdict::stopped(
-            "most random runs were not counted, because Rowlock had delayed \
-             the workers' timers by more than the maximum delay; raise `--max-delay` or \
-             `max_delay`, and allow at least one delay",
-        )
     } else {
         Verdict::Incomplete(IncompleteReason::NoViolation("no violation".to_owned()))
     }
@@ -235,19 +245,11 @@ fn unfinished_text(reason: &Unknown, steps_max: usize) -> String {
         ),
         Unknown::SuspectedLoss(property) => format!(
             "a job may have been lost: `{property}` was still not satisfied after a simulated day, \
-             and the budget has run out before Rowlock had followed every poll for a further {}",
-            duration(HORIZON)
+             and the budget has run out before Rowlock had followed every poll for long enough"
         ),
-        Unknown::DoubtfulRecovery(kind) => format!(
-            "a job may be stuck after {}: it went on only after Rowlock had delayed \
-             the workers' periodic writes, such as heartbeats; check that your queue also \
-             takes a job back from a worker that is alive, and then remove `{kind}` from the faults",
-            kind.with_article()
-        ),
-        Unknown::DelayedAcknowledgment => {
-            "a job was handled twice, but possibly only because Rowlock had let timers fire late \
-             while its worker was still busy with it after its event; report the event at the \
-             end of the handler, or shorten the time from the event to the acknowledgment"
+        Unknown::NeedsGathering(_) => {
+            "a property was violated after Rowlock had let timers fire late so that the workers woke up \
+             together, and no run with timers on time had that coincidence; check whether two workers that poll at the same moment can take the same job"
                 .to_owned()
         }
         Unknown::Blocked => "the SQL or command that adds a job does not finish; check whether it \
@@ -258,8 +260,8 @@ fn unfinished_text(reason: &Unknown, steps_max: usize) -> String {
              check whether a worker retries without end or polls without sleeping, or else \
              raise `--max-depth`"
         ),
-        Unknown::Uncontrolled(Control::ExactTimers { .. }) => {
-            "a job was handled twice after Rowlock had let timers fire late, and the \
+        Unknown::Uncontrolled(Control::Witness) => {
+            "a property was violated after Rowlock had let timers fire late, and the \
              budget has run out before it was known whether that also happens with \
              timers on time; raise the budget, or let the workers poll less often"
                 .to_owned()
@@ -276,16 +278,13 @@ fn unfinished_text(reason: &Unknown, steps_max: usize) -> String {
 
 /// Returns the notes on the programs, and on what the episodes have assumed or left out.
 fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Note> {
-    let mut notes = run.runner.testbed.program_notes(has_violation);
-    notes.extend(run.gaps.discarded.as_ref().map(|property| {
+    let mut notes = run.trials.runner.testbed.program_notes(has_violation);
+    notes.extend(run.gaps.refuted.as_ref().map(|property| {
         let text = format!(
-            "some random runs were not counted: they violated `{property}`, but \
-             possibly only because Rowlock had delayed the workers' timers by more than "
+            "`{property}` was violated after Rowlock had let timers fire late in order to skip a long wait, but \
+             not when that run was repeated with timers on time"
         );
-        Note::assumption(text).setting(
-            Setting::MaxDelay,
-            " in order to skip a long wait; raise that limit to have them checked",
-        )
+        Note::assumption(text).in_background()
     }));
     if tally.has_late_repetition {
         let note = Note::assumption(
@@ -309,7 +308,7 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
         ));
     }
     let has_covered_all_points = run.has_covered_all_points();
-    let database_notes = run.runner.testbed.database_notes(has_violation);
+    let database_notes = run.trials.runner.testbed.database_notes(has_violation);
     if has_violation {
         notes.extend(database_notes);
         return notes;
@@ -322,12 +321,7 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
         );
         Note::assumption(text).in_background()
     }));
-    if tally.has_late_recovery {
-        let text = "Rowlock had delayed the workers' periodic writes, such as heartbeats, before a job was \
-                    recovered; check that your queue also takes a job back from a worker that is alive";
-        notes.push(Note::assumption(text).in_background());
-    }
-    if has_covered_all_points && run.judge.roster().has_contract {
+    if has_covered_all_points && run.trials.judge.roster().has_contract {
         notes.extend(tally.unsignaled_handler_note());
     }
     let restart = Note::assumption("a worker exited, so your deployment must restart it");
@@ -335,7 +329,7 @@ fn notes(run: &mut SeriesRun<'_>, tally: &Tally, has_violation: bool) -> Vec<Not
     notes.extend(rows.map(|fault| restart.clone().under_row(*fault)));
     notes.extend(database_notes);
     // The predicate locks depend on the plans; see the PostgreSQL manual, section 13.2.3.
-    if tally.has_serialization_failure && run.runner.testbed.dialect() == Dialect::Postgres {
+    if tally.has_serialization_failure && run.trials.runner.testbed.dialect() == Dialect::Postgres {
         notes.push(
             Note::assumption(
                 "a worker got a serialization failure (40001); at SERIALIZABLE, the query plans \

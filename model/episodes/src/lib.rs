@@ -35,7 +35,7 @@
 //! 3. If the rules cannot express that plan, add a trigger, an action or a parameter. Never let the runner
 //!    ask which scenario it is running.
 //! 4. If the judge must draw a new conclusion, add the record that it needs, and test it on a literal
-//!    history in `judge/tests.rs`.
+//!    history in `judge/tests/`.
 
 mod catalog;
 mod conclusion;
@@ -53,13 +53,15 @@ use std::ops::ControlFlow;
 
 use rowlock_model::schedule::Event;
 use rowlock_model::verdict::Exploration;
+use rowlock_model::work;
 
 pub use self::conclusion::Epilogue;
 use self::judge::Judge;
 use self::roster::Roster;
-use self::runner::Runner;
+use self::runner::{Account, Runner};
 pub use self::series::{
-    Example, Extent, OnProgress, Remainder, Replayed, SavedEpisodes, Series, WorkerProfile,
+    Example, Extent, OnProgress, RESERVE_FACTOR, Remainder, Replayed, SavedEpisodes, Series,
+    WorkerProfile,
 };
 use self::series::{Halt, SeriesRun};
 use rowlock_testbed::{Error, ShownJob, Testbed};
@@ -122,13 +124,16 @@ impl Episodes<'_> {
     ) -> Result<(Exploration, Epilogue), Error> {
         let series = self.series();
         let judge = Judge::new(Roster::of(testbed), testbed.bounds());
-        let runner = Runner::new(
-            testbed,
-            steps_max,
-            series.grace_steps,
-            series.horizon_steps,
-            series.is_tentative,
-        );
+        let end = work::spent().saturating_add(work::left());
+        let account = Account {
+            grace: end..end.saturating_add(series.grace_steps),
+            reserve_end: work::reserve_spent().saturating_add(series.reserve_steps),
+            least_horizon: 0,
+            is_essential: series.is_essential(),
+            is_extra: series.is_extra(),
+            stops_at_suspect: series.is_tentative,
+        };
+        let runner = Runner::new(testbed, steps_max, account);
         let no_profile = &WorkerProfile::default();
         let no_progress = &mut |_, _| ControlFlow::Continue(());
         match self {
@@ -166,11 +171,14 @@ fn show_example(run: &mut SeriesRun<'_>, example: &Example) -> Result<(), Halt> 
     let Some(shown) = run.repeat_example(example)? else {
         return Ok(());
     };
-    let described = run.runner.testbed.example(&ShownJob {
+    let described = run.trials.runner.testbed.example(&ShownJob {
         job: shown.job,
         repetition: shown.repetition,
-        lasting_faults: &story::lasting_faults(run.judge.roster(), run.judge.history()),
+        lasting_faults: &story::lasting_faults(
+            run.trials.judge.roster(),
+            run.trials.judge.history(),
+        ),
     })?;
-    run.judge.tally.faults.row(shown.result.fault).run = described.map(Box::new);
+    run.trials.judge.tally.faults.row(shown.result.fault).run = described.map(Box::new);
     Ok(())
 }

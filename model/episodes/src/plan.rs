@@ -17,7 +17,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use serde::{Deserialize, Serialize};
 
-use super::time::{FINAL_SETTLING, YEAR};
+use super::time::{FINAL_SETTLING, LEAST_LATENESS, YEAR};
 pub(crate) use rowlock_testbed::PlaceKind;
 
 /// Everything that is decided in advance about one test of the workers (an episode).
@@ -74,27 +74,28 @@ pub(crate) struct Timers {
     /// Whether timers that may be late are much later than usual, because the long waits of a sweep
     /// would otherwise take too many steps.
     pub(crate) is_hurried: bool,
+    /// The length of the horizon in an exact episode, if it is not the usual one. A job that is unfinished after this time
+    /// counts as lost without a skipped day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) patience: Option<i64>,
 }
 
 /// How many steps an episode spends on firing timers on time, from the fewest to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Punctuality {
-    /// A timer may always be up to an hour late, whatever the bounds allow.
-    Late,
     /// Timers are exact while a job is [in flight](super::pace).
+    #[serde(alias = "late")]
     Usual,
-    /// Timers are on time for as long as that is affordable, even if all jobs seem done. In the first
-    /// such episode of a run, this begins when a worker writes or reports an event.
+    /// Timers are also on time for the first steps of any other wait.
     Punctual,
-    /// Like `Punctual`, but no timer is late at all while a job is being handled, however many steps
-    /// that takes.
+    /// No time is skipped before a whole [horizon](super::history::Horizon) has passed, however many steps that takes.
     Exact,
 }
 
 /// For how long the workers keep running after the last job, event or fault of an episode, in case
 /// they still have something to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Settling {
     /// The length of the wait.
@@ -105,9 +106,9 @@ pub(crate) struct Settling {
     pub(crate) ends_at_repetition: bool,
     /// Whether the wait is extended for a worker that has not repeated its `LISTEN`.
     pub(crate) awaits_listeners: bool,
-    /// If this is set, the wait ends with a [horizon](super::history::Horizon) if a handled job has not been
-    /// acknowledged. The horizon is given up once it is seen to need more than this many steps of the budget.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Only the saved orders of version 0.5.0 have this. It asks for a [horizon](super::history::Horizon) after the last job,
+    /// so such a plan becomes exact when it is read.
+    #[serde(default, skip_serializing)]
     pub(crate) horizon_steps_max: Option<u64>,
 }
 
@@ -199,6 +200,9 @@ pub(crate) enum Action {
     /// The worker that has caused the trigger takes no step for as long as another process can take one.
     /// No time passes meanwhile, so this only chooses an order, and is no fault.
     Hold,
+    /// The steps of the worker that the last fault has struck precede those of the others, and only its statements are
+    /// [polls](Trigger::Poll). Like a hold, this only chooses an order.
+    PreferStruck,
     /// These workers start. Without such a rule, a worker starts at the beginning of its run.
     Start(Vec<usize>),
     /// These workers take no step for the rest of the episode, and their timers do not fire. This is
@@ -528,9 +532,41 @@ impl Plan {
         self.rules.iter().any(|rule| rule.action == Action::End)
     }
 
-    /// Returns whether timers are on time even if all jobs seem done.
-    pub(crate) fn is_punctual(&self) -> bool {
-        self.timers.punctuality >= Punctuality::Punctual
+    pub(crate) fn is_exact(&self) -> bool {
+        self.timers.punctuality == Punctuality::Exact
+    }
+
+    /// Returns the plan with exact timers, in which the workers keep running for `settling` microseconds after the last job.
+    /// See [`Timers::patience`] for `patience`.
+    pub(crate) fn exact(&self, patience: Option<i64>, settling: i64) -> Plan {
+        let mut plan = self.clone();
+        plan.timers.punctuality = Punctuality::Exact;
+        plan.timers.gathering = self.timers.gathering.min(LEAST_LATENESS);
+        plan.timers.patience = patience.map(|micros| micros.min(YEAR));
+        plan.settling = Settling {
+            micros: settling.min(YEAR),
+            ..Settling::default()
+        };
+        plan.cost_max = None;
+        plan
+    }
+
+    /// Exchanges the parts that two workers have in the rules.
+    pub(crate) fn swap_workers(&mut self, first: usize, second: usize) {
+        let swap = |worker: &mut usize| {
+            if [first, second].contains(worker) {
+                *worker = first + second - *worker;
+            }
+        };
+        for rule in &mut self.rules {
+            if let Trigger::JobLost { suspect } = &mut rule.trigger {
+                swap(suspect);
+            }
+            if let Action::Start(all) | Action::Suspend(all) | Action::Crash(all) = &mut rule.action
+            {
+                all.iter_mut().for_each(swap);
+            }
+        }
     }
 
     /// Checks that a runner can perform every rule, and that the judge can read the result.
@@ -541,6 +577,7 @@ impl Plan {
         let times = [
             self.timers.tolerance,
             self.timers.gathering,
+            self.timers.patience.unwrap_or(0),
             self.settling.micros,
         ];
         let mut times = times
@@ -616,6 +653,7 @@ impl Plan {
             Action::AddJob
             | Action::Inject(_)
             | Action::Hold
+            | Action::PreferStruck
             | Action::Advance(_)
             | Action::ExemptFailedJob
             | Action::End => &[],
@@ -636,14 +674,9 @@ impl Plan {
                 tolerance: 0,
                 gathering: 0,
                 is_hurried: false,
+                patience: None,
             },
-            settling: Settling {
-                micros: 0,
-                steps_max: None,
-                ends_at_repetition: false,
-                awaits_listeners: false,
-                horizon_steps_max: None,
-            },
+            settling: Settling::default(),
             cost_max: None,
             runs_once: false,
             has_busier_table: false,

@@ -5,6 +5,7 @@ use rowlock_model::Property;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::fault::{FaultKind, NO_JOB_IS_LOST};
 use rowlock_model::note::Note;
+use rowlock_model::number::with_separators;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::story::{self, Entry, Fault, Happening};
@@ -15,7 +16,7 @@ use super::history::{Ending, History, Horizon, InjectedFault, LossEvidence, Lost
 use super::judge::Finding;
 use super::plan::{Injection, Moment, Plan};
 use super::roster::Roster;
-use super::time::{HORIZON, NOTABLE_LATENESS, SECOND, duration, simulated_time};
+use super::time::{NOTABLE_LATENESS, SECOND, duration, simulated_time};
 
 /// States the assumption of a result that rests on a [horizon](super::history::Horizon) of this `length`.
 pub(crate) fn horizon_assumption(length: &str) -> String {
@@ -156,7 +157,7 @@ fn lost_job(history: &History) -> Option<(&LostJob, i64)> {
 
 /// Says for how long the lost job of `history` has waited, as in `26 simulated hours`, and returns the horizon
 /// with which that wait has ended. Returns `None` if no job has waited for a horizon.
-pub(crate) fn wait(history: &History) -> Option<(String, Horizon)> {
+fn wait(history: &History) -> Option<(String, Horizon)> {
     let (lost, end) = lost_job(history)?;
     let horizon = history.summary().episode.horizon?;
     Some((simulated_time(end - lost.since.micros), horizon))
@@ -175,8 +176,8 @@ fn loss_note(history: &History) -> Option<Note> {
         LossEvidence::RowsDeleted => "its rows are deleted".to_owned(),
         LossEvidence::Horizon => horizon_assumption(&wait.as_ref()?.1.text()),
         LossEvidence::EarlierHorizon => format!(
-            "a job in the same state was followed through more polls in another run, and {}",
-            horizon_assumption(&duration(HORIZON))
+            "a job in the same state was followed through every poll for at least an hour in another run, and {}",
+            horizon_assumption("that time")
         ),
     };
     let (time, horizon) = wait?;
@@ -256,7 +257,13 @@ pub(crate) fn tell(
     }
     let lateness = finding.end.lateness;
     if lateness >= NOTABLE_LATENESS {
-        let text = format!("timers fire up to {} late in this run", duration(lateness));
+        let mut text = format!("timers fire up to {} late in this run", duration(lateness));
+        if let Some(steps) = finding.witness_steps {
+            text += &format!(
+                "; with timers on time, the violation takes {} steps",
+                with_separators(steps as u64)
+            );
+        }
         notes.push(Note::hint(text));
     }
     if let Some(jobs @ 2..) = summary.plans.first().map(waiting_jobs) {

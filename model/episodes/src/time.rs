@@ -32,9 +32,8 @@ pub(crate) const LOST_AFTER: i64 = 24 * HOUR;
 /// lease of one day, even if timers fire late.
 pub(crate) const FINAL_SETTLING: i64 = LOST_AFTER + LONG_SETTLING;
 
-/// For how long the workers run with exact timers in a [horizon](super::history::Horizon), and at most
-/// while they wait for the end of a handler.
-pub(crate) const HORIZON: i64 = 600 * SECOND;
+/// The length of a fault that ends before the usual deadlines of a worker, such as a quick restart of the database.
+pub(crate) const BRIEF: i64 = 5 * SECOND;
 
 /// The time from `SIGTERM` until a worker is killed. It is the default of Kubernetes.
 pub(crate) const GRACE_PERIOD: i64 = 30 * SECOND;
@@ -43,7 +42,7 @@ pub(crate) const GRACE_PERIOD: i64 = 30 * SECOND;
 /// monitoring timer that fires about this often, and would otherwise take up most steps.
 pub(crate) const LEAST_LATENESS: i64 = 100 * MILLISECOND;
 
-/// The least lateness of a timer that a report mentions, and that counts as a delay in the table.
+/// The least lateness of a timer that a report mentions.
 pub(crate) const NOTABLE_LATENESS: i64 = 5 * SECOND;
 
 /// Returns the greatest length of a pause, which is 0 if there may be none.
@@ -57,6 +56,11 @@ pub(crate) fn max_length(kind: FaultKind, bounds: &Bounds) -> i64 {
         Some(0) if kind != FaultKind::Outage => 0,
         _ => bounds.max_delay_ms.min(millis(YEAR)) as i64 * MILLISECOND,
     }
+}
+
+/// Returns the length of a [horizon](super::history::Horizon).
+pub(crate) fn horizon(bounds: &Bounds) -> i64 {
+    max_delay(bounds).max(HOUR)
 }
 
 /// Returns by how much `bounds` allow a timer to fire late.
@@ -89,6 +93,6 @@ mod tests {
     #[test]
     fn a_wait_is_stated_in_whole_hours_unless_it_is_short() {
         assert_eq!(simulated_time(27 * HOUR - SECOND), "26 simulated hours");
-        assert_eq!(simulated_time(HORIZON), "10 min of simulated time");
+        assert_eq!(simulated_time(600 * SECOND), "10 min of simulated time");
     }
 }

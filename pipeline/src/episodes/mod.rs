@@ -27,7 +27,7 @@ use std::cell::OnceCell;
 use std::ops::Range;
 
 use rowlock_engine::interrupt;
-use rowlock_episodes::{Extent, Remainder, Series, WorkerProfile};
+use rowlock_episodes::{Extent, RESERVE_FACTOR, Remainder, Series, WorkerProfile};
 use rowlock_explorer::OnProgress;
 use rowlock_model::fault::{FaultKind, RowNote};
 use rowlock_model::work::{Budget, StageCost};
@@ -95,18 +95,9 @@ fn purpose(kinds: &[FaultKind], number: u32) -> Purpose {
     }
 }
 
-/// Returns whether a series has episodes that a row of the table cannot do without.
-fn is_essential(series: Series) -> bool {
-    match series.extent {
-        Extent::Profile | Extent::CorePoints | Extent::RecoveryPoints => true,
-        Extent::AllPoints => series.fault.is_none(),
-        Extent::FirstRuns | Extent::Random => false,
-    }
-}
-
 /// Returns whether the first generated runs with this kind of `fault` find bugs that no sweep can. Those without a
 /// fault have the extra worker, those with a delay have the overlapping commits, only a full batch outlasts the
-/// time that a shutdown allows, and the sweep crashes a worker only while it has a single job.
+/// time that a shutdown allows, and the sweep crashes a worker only while it has at most two jobs.
 fn is_indispensable(fault: Option<FaultKind>) -> bool {
     use FaultKind::{Crash, Delay, Shutdown};
     matches!(fault, None | Some(Delay | Shutdown | Crash))
@@ -214,7 +205,7 @@ impl<'a> Episodes<'a> {
         let has_table = has_core_points(self.case);
         let purpose = purpose(&self.case.bounds.faults(), number);
         let live = &self.case.live;
-        let mut series = Series {
+        Series {
             seed: self.options.seed(self.case),
             number,
             fault: purpose.fault,
@@ -229,15 +220,8 @@ impl<'a> Episodes<'a> {
             grace_steps: u64::from(has_table) * meter.overdraft(),
             names_faults: self.case.live.names_faults,
             is_tentative: false,
-            horizon_steps: meter.horizon_limit() + meter.overdraft(),
-        };
-        // The horizon gets the part of the extension that the limits of the series do not include.
-        series.horizon_steps -= if is_essential(series) {
-            meter.core_limit()
-        } else {
-            meter.total()
-        };
-        series
+            reserve_steps: meter.reserve_left(),
+        }
     }
 
     /// Returns the limits that `series` has if it is the next to run.
@@ -246,7 +230,7 @@ impl<'a> Episodes<'a> {
         let is_last =
             extent == Extent::AllPoints && fault.as_ref() == self.case.bounds.faults().last();
         TaskLimits {
-            all: if is_essential(series) {
+            all: if series.is_essential() {
                 (meter.core_limit() + meter.overdraft()).saturating_sub(meter.used())
             } else {
                 meter.left_with_overdraft()
@@ -292,7 +276,7 @@ impl<'a> Episodes<'a> {
             task.profile.request_transcripts();
         }
         let mut stage = Stage::series(series, limits.all + series.grace_steps, meter);
-        if is_essential(series) {
+        if series.is_essential() {
             stage = stage.expecting(self.core_estimate(), meter);
         }
         self.listener.stage(stage.clone());
@@ -303,7 +287,7 @@ impl<'a> Episodes<'a> {
                 meter.charge_second_thread(finished.used);
                 finished
             }
-            None if limits.all == 0 && series.fault.is_some() => return,
+            None if limits.all == 0 && series.fault.is_some() && !series.is_extra() => return,
             None => runner.run(task, on_progress, &|used| {
                 let steps = limits.shrinking_after(used);
                 self.listener.stage(Stage::shrinking(&meter.gauge, steps));
@@ -327,16 +311,17 @@ impl<'a> Episodes<'a> {
                 .and_then(|it| it.live.as_ref())
                 .map_or(0, |live| live.rounds),
             starts: counts.map_or(0, |counts| counts.program_runs),
-            reserve_steps: 0,
+            reserve_steps: finished.reserve_used,
         });
         if let Some(path) = &self.options.write_histories {
             histories::append(path, &mut finished);
         }
         let profile = std::mem::take(&mut finished.profile);
-        if stops_forking || self.profile.has_new_horizon(&profile) {
-            // The series that run ahead would fork or repeat that horizon, and so take other steps than on one thread.
+        if stops_forking || self.profile.has_news_for_others(&profile) {
+            // The series that run ahead would fork or lack that news, and so take other steps than on one thread.
             self.second_thread.take();
         }
+        let is_cut_short = profile.has_late_violation() && !self.profile.has_late_violation();
         self.profile.adopt(series.fault, profile);
         finished.merge_details_into(&mut self.finished);
         self.finished.push(finished);
@@ -346,6 +331,13 @@ impl<'a> Episodes<'a> {
         }
         if let Some(Some(thread)) = self.second_thread.get().filter(|_| self.are_decisive()) {
             thread.omit_shrinking();
+        }
+        if is_cut_short
+            && series.is_essential()
+            && self.may_continue()
+            && self.options.series.is_none()
+        {
+            self.run(series, meter, on_progress);
         }
     }
 
@@ -399,7 +391,7 @@ impl<'a> Episodes<'a> {
         if has_core_points(self.case) {
             let profile = self.series(1, Extent::Profile, 0, meter);
             self.run(profile, meter, on_progress);
-            if self.are_decisive() {
+            if !self.may_continue() {
                 return;
             }
             let mut later = Some(faultless);
@@ -435,9 +427,9 @@ impl<'a> Episodes<'a> {
             // The overdraft must cover the end of the series, or a job could be left unfinished.
             let is_affordable = cost <= if is_optional { left } else { steps }
                 && cost <= meter.left_with_overdraft() / 2;
-            if is_affordable && self.may_continue() {
-                let share = cost.max(left / (round.len() - at) as u64);
-                let series = self.series(number, Extent::FirstRuns, share, meter);
+            let share = cost.max(left / (round.len() - at) as u64);
+            let series = self.series(number, Extent::FirstRuns, share, meter);
+            if (is_affordable || series.is_extra()) && self.may_continue() {
                 self.run(series, meter, on_progress);
             }
         }
@@ -526,6 +518,10 @@ impl<'a> Episodes<'a> {
         has_advanced
     }
 
+    fn reserve_used(&self) -> u64 {
+        self.finished.iter().map(|it| it.reserve_used).sum()
+    }
+
     /// Returns whether a series has found a violation in the row of `fault`.
     fn is_violated(&self, fault: Option<FaultKind>) -> bool {
         let mut rows = self.finished.iter().filter_map(Finished::violated_row);
@@ -536,7 +532,8 @@ impl<'a> Episodes<'a> {
     pub(crate) fn sample(&mut self, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         let steps = self.options.unreserved_steps(self.case, meter);
         let steps = steps.min(self.options.optional_steps(self.case, meter));
-        let end = meter.used() + steps;
+        // The runs that the reserve has paid for take the place of these, so that they do not prolong a small check.
+        let end = meter.used() + steps.saturating_sub(self.reserve_used());
         let first = first_round(&self.case.bounds.faults());
         let length = first.len() as u64;
         let costliest = self
@@ -576,6 +573,7 @@ impl<'a> Episodes<'a> {
         let sufficient = budget
             .steps()
             .and_then(|steps| sufficient_budget(steps.max(used), &remainders));
+        let reserve_used = self.reserve_used();
         let runner = match self.runner {
             Ok(runner) => runner,
             Err(failed) => return *failed,
@@ -611,8 +609,8 @@ impl<'a> Episodes<'a> {
                 ));
             }
         }
-        if let Some((found, steps)) = attempt.found_mut().zip(profile.missing_horizon_steps()) {
-            let steps = deciding_budget(used, steps).to_string();
+        if let Some((found, steps)) = attempt.found_mut().zip(profile.missing_reserve()) {
+            let steps = deciding_budget(budget, reserve_used, steps).to_string();
             let note = Note::hint("to decide the unknown result, ");
             found
                 .notes
@@ -644,11 +642,11 @@ impl<'a> Episodes<'a> {
     }
 }
 
-/// Estimates the budget that decides a row whose ten minutes with exact timers take `horizon_steps`, given that
-/// the check has ended after `used` steps. The other stages grow with the budget, but leave at least half of it.
-fn deciding_budget(used: u64, horizon_steps: u64) -> u64 {
-    (2 * horizon_steps)
-        .max(used + horizon_steps)
+/// Estimates the budget whose reserve has `missing` steps left after the steps that a check with `budget` has `used` of it.
+fn deciding_budget(budget: Budget, used: u64, missing: u64) -> u64 {
+    let least = budget.steps().unwrap_or(0).saturating_mul(2);
+    ((used + missing) / RESERVE_FACTOR)
+        .max(least)
         .next_multiple_of(10_000)
 }
 

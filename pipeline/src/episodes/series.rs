@@ -90,6 +90,8 @@ pub(super) struct Finished {
     pub(super) profile: WorkerProfile,
     /// The number of steps that it has used.
     pub(super) used: u64,
+    /// The number of further steps that it has drawn from the reserve.
+    pub(super) reserve_used: u64,
     /// Whether the series has passed with real starts, after its runs with forks had been different.
     pub(super) refutes_forks: bool,
 }
@@ -231,6 +233,7 @@ impl<'a> Runner<'a> {
         let series = task.series;
         let mut profile = task.profile;
         let before = work::spent();
+        let reserve_before = work::reserve_spent();
         let _allowance = Allowance::part(task.limits.all);
         let shrinking_steps = &|| shrinking_steps(work::spent() - before);
         let mut attempt = catch_panic(self.scenario, || {
@@ -248,6 +251,7 @@ impl<'a> Runner<'a> {
             series,
             profile,
             used: work::spent() - before,
+            reserve_used: work::reserve_spent() - reserve_before,
             refutes_forks: false,
         }
     }
@@ -414,9 +418,11 @@ pub(super) fn combine(
         }
         // A series that was cut short may have been about to lose a job, so its row must not pass.
         let has_unknown_row = found.faults.rows.iter().any(FaultRow::is_unknown);
-        if !decides || found.verdict.violation().is_some() || has_unknown_row {
+        let is_cut_short = decides && found.verdict.violation().is_none();
+        if !is_cut_short || has_unknown_row {
             table.add(std::mem::take(&mut found.faults));
-        } else if series.is_sweep() {
+        }
+        if is_cut_short && series.is_sweep() {
             cut_short.push(series.fault);
         }
         if !is_decided {
@@ -618,7 +624,7 @@ pub(crate) mod tests {
             episode_steps: None,
             budget_left: 0,
             grace_steps: 0,
-            horizon_steps: 0,
+            reserve_steps: 0,
             names_faults: false,
             is_tentative: false,
         }
@@ -643,6 +649,7 @@ pub(crate) mod tests {
                 series: crashes(Extent::Random),
                 profile: WorkerProfile::default(),
                 used: 0,
+                reserve_used: 0,
                 refutes_forks: false,
             };
             latest.merge_details_into(&mut finished);

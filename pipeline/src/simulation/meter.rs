@@ -2,11 +2,12 @@
 //!
 //! A check may overdraw its budget by a quarter, in order to finish an episode or to refine a
 //! violation. It may also use up to `EXTENSION` times a default budget, in order to inject each
-//! fault at the core points, or to decide whether a job is lost.
+//! fault at the core points. The long waits with exact timers have a reserve of their own.
 
 use std::cell::RefCell;
 use std::time::Instant;
 
+use rowlock_episodes::RESERVE_FACTOR;
 use rowlock_model::work::{self, Allowance, Budget, StageCost};
 use rowlock_program::gauge::{Attachment, Gauge};
 
@@ -22,9 +23,6 @@ pub(crate) struct Meter {
     pub(crate) budget: Budget,
     /// Whether the check continues beyond its budget until every row of its table has its core points.
     pub(crate) is_extended: bool,
-    /// Whether the user has left the budget at its default. The check may then extend it in order to decide
-    /// whether a job is lost, even if it has no table.
-    pub(crate) is_default: bool,
     pub(crate) started: Instant,
     stages: RefCell<Vec<StageCost>>,
     /// An allowance that never runs out. What is missing from it is what the check has used.
@@ -41,7 +39,6 @@ impl Meter {
         Meter {
             budget,
             is_extended: false,
-            is_default: false,
             started: Instant::now(),
             stages: RefCell::default(),
             _all: (Allowance::extra(ENDLESS), gauge.attach()),
@@ -81,15 +78,16 @@ impl Meter {
         self.total() * if self.is_extended { EXTENSION } else { 1 }
     }
 
-    /// Returns the number of steps after which the workers no longer run with exact timers for a job that may be
-    /// lost, apart from the overdraft.
-    pub(crate) fn horizon_limit(&self) -> u64 {
-        self.total() * if self.is_default { EXTENSION } else { 1 }
+    /// Returns the steps that remain of the reserve.
+    pub(crate) fn reserve_left(&self) -> u64 {
+        let used = self.stages.borrow().iter().map(|it| it.reserve_steps).sum();
+        let all = self.total().saturating_mul(RESERVE_FACTOR).min(ENDLESS);
+        all.saturating_sub(used)
     }
 
     /// Returns the number of steps for repeating saved episodes, which may have overdrawn the budget of their check.
     pub(crate) fn replay_limit(&self) -> u64 {
-        self.horizon_limit() + 2 * self.overdraft()
+        self.core_limit() + 2 * self.overdraft()
     }
 
     /// Returns the number of steps by which the check may overdraw its budget.
@@ -105,8 +103,9 @@ impl Meter {
                 stage.steps += cost.steps;
                 stage.rounds += cost.rounds;
                 stage.starts += cost.starts;
+                stage.reserve_steps += cost.reserve_steps;
             }
-            None if cost.steps > 0 => stages.push(cost),
+            None if cost.steps + cost.reserve_steps > 0 => stages.push(cost),
             None => {}
         }
     }
@@ -128,7 +127,7 @@ impl Meter {
     }
 }
 
-/// Returns the number of steps that a check with `budget` may use at most.
+/// Returns the steps of `budget` with its overdraft.
 pub(crate) fn with_overdraft(budget: Budget) -> u64 {
     budget
         .steps()

@@ -156,8 +156,7 @@ impl ExploreOptions {
     /// Starts the account of a check of `case`.
     pub(crate) fn start_meter(&self, case: &Case) -> Meter {
         let mut meter = Meter::start(self.budget(case));
-        meter.is_default = self.has_default_budget(case);
-        meter.is_extended = has_core_points(case) && meter.is_default;
+        meter.is_extended = has_core_points(case) && self.has_default_budget(case);
         meter
     }
 

@@ -280,12 +280,16 @@ impl Check {
         let start = move |startup: Startup| programs[&*startup.argv[0]](startup);
         self.options.explore.in_memory = Some(InMemory::new(start));
         let spent_before = work::spent();
+        let reserve_before = work::reserve_spent();
         let report = check(&scenario, &scenario.cases[0], &self.options);
         let text = render(&report, WIDTH, false);
         let steps = work::spent() - spent_before;
         println!("{text}{steps} steps");
         for stage in report.exploration().iter().flat_map(|it| &it.counts.stages) {
-            println!("  {}: {}", stage.activity, stage.steps);
+            println!(
+                "  {}: {} + {}",
+                stage.activity, stage.steps, stage.reserve_steps
+            );
         }
         if let Some(violation) = report.violation() {
             stories::verify(violation);
@@ -299,6 +303,7 @@ impl Check {
             notes: Vec::from_iter(report.result().iter().flat_map(|it| it.note_texts())).join("\n"),
             text,
             steps,
+            reserve_steps: work::reserve_spent() - reserve_before,
         }
     }
 
@@ -365,6 +370,8 @@ pub(crate) struct Report {
     /// All notes, one on each line.
     notes: String,
     steps: u64,
+    /// The further steps that the check has drawn from its reserve.
+    pub(crate) reserve_steps: u64,
 }
 
 impl Report {

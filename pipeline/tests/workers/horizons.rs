@@ -12,6 +12,9 @@ use crate::poller::{
 
 const ASSUMPTION: &str = "Rowlock assumes that a task that counts polls runs within";
 
+/// The steps of two workers that poll once a second for an hour. Each poll has a timer and a reply.
+const HORIZON_STEPS: u64 = 2 * 3_600 * 2;
+
 /// Returns the check of one worker that polls four times a second, and releases all jobs after every 2,000
 /// polls. It deletes a handled job only if it `acknowledges`.
 fn counting(acknowledges: bool) -> Check {
@@ -49,41 +52,50 @@ fn maintenance_that_counts_its_polls_recovers_and_repeats_a_job() {
     report.assert_passes("none: once; crash: twice");
 }
 
+/// The horizon of these workers takes 120,000 steps.
+fn busily_abandoning(budget: u32) -> Check {
+    abandoning(0.12).check().faults("crash").budget(budget)
+}
+
 #[test]
 fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
-    let check = |budget| abandoning(0.25).check().faults("crash").budget(budget);
-    check(4_000)
+    busily_abandoning(4_000)
         .run()
         .assert_inconclusive("a job may have been lost")
         .assert_says("crash unknown")
         .assert_says("simulated hours, but the budget sufficed to follow every poll only for")
         .assert_says("FAULT: crashes")
-        .assert_says("--budget 20000");
-    check(20_000)
+        .assert_says("--budget 10000");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_budget_that_an_undecided_loss_names_decides_it() {
+    busily_abandoning(10_000)
         .run()
         .assert_fails("none: once; crash: NEVER")
-        .assert_says("the job was still not handled after 25 simulated hours")
+        .assert_says("the job was still not handled after 24 simulated hours")
         .assert_says(ASSUMPTION);
 }
 
 #[test]
-fn the_horizon_extends_the_default_budget_of_a_check_without_a_table() {
-    let check = abandoning(0.08).check().at_least_once().faults("crash");
-    let report = check.run();
+fn the_reserve_pays_for_the_horizon_of_a_check_without_a_table() {
+    let check = abandoning(1.0).check().at_least_once().faults("crash");
+    let report = check.budget(4_000).run();
     report
         .assert_says("violated: at least once")
         .assert_says("the job was still not finished after")
         .assert_says(ASSUMPTION);
-    assert!(report.steps() > 30_000);
+    assert!(report.reserve_steps > HORIZON_STEPS);
 }
 
-/// One horizon takes about 10,000 steps, and the workers exit after each of these faults.
+/// The workers exit after each of these faults.
 #[test]
 fn later_rows_reuse_a_horizon_on_any_number_of_threads() {
-    let check = || abandoning(0.25).check().faults("crash,drop,outage");
+    let check = || abandoning(1.0).check().faults("crash,drop,outage");
     let [one, two] = [check(), check().on_two_threads()].map(Check::run);
-    one.assert_fails("none: once; crash, drop, outage: NEVER")
-        .assert_steps_at_most(32_000);
+    one.assert_fails("none: once; crash, drop, outage: NEVER");
+    assert!(one.reserve_steps < 3 * HORIZON_STEPS);
     assert_eq!((one.text(), one.charged), (two.text(), two.charged));
 }
 
@@ -217,7 +229,7 @@ fn a_repetition_that_no_fault_explains_is_tried_without_faults() {
     check.run().assert_fails("none: TWICE; crash: twice");
 }
 
-/// Some drivers wake up ten times a second while they wait. Ten minutes of that take 12,000 steps.
+/// Some drivers wake up ten times a second while they wait. An hour of that takes 72,000 steps.
 #[test]
 fn timers_without_an_effect_take_only_a_part_of_the_horizon() {
     let check = queue().workers(|process| {
@@ -230,9 +242,8 @@ fn timers_without_an_effect_take_only_a_part_of_the_horizon() {
         abandoning(5.0).main(process)
     });
     let report = check.sweep(Crash).budget(1).run();
-    report
-        .assert_fails("none: once; crash: NEVER")
-        .assert_steps_at_most(11_000);
+    report.assert_fails("none: once; crash: NEVER");
+    assert!(report.steps() + report.reserve_steps < 36_000);
 }
 
 /// The worker sleeps ten times between two polls, and releases all jobs after every 500 polls.

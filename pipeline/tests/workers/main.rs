@@ -6,6 +6,7 @@
 
 mod backlogs;
 mod check;
+mod circumstances;
 mod core_points;
 mod events;
 mod evidence;
@@ -29,3 +30,4 @@ mod stories;
 mod sweeps;
 mod timers;
 mod two_faults;
+mod witnesses;

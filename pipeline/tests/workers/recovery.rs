@@ -431,6 +431,9 @@ fn a_handler_that_keeps_a_terminated_session_does_not_pass() {
 
 /// Uses up the budget, so that a test can choose the moment at which that happens.
 pub(crate) fn exhaust_budget() {
+    work::draw_on_reserve(true);
+    work::charge(10_000_000);
+    work::draw_on_reserve(false);
     work::charge(100_000);
 }
 

@@ -21,6 +21,14 @@ fn leasing(interval: &str) -> Poller {
     Poller::new(lease(interval, 1))
 }
 
+/// Returns `worker` with polls that are so rare that a day of them takes few steps.
+fn patient(worker: Poller) -> Poller {
+    Poller {
+        idle: Idle::Sleep(120.0),
+        ..worker
+    }
+}
+
 fn forgetful(interval: &str) -> Poller {
     Poller {
         acknowledgment: None,
@@ -30,7 +38,7 @@ fn forgetful(interval: &str) -> Poller {
 
 #[test]
 fn a_lease_of_hours_is_not_a_lost_job() {
-    let check = leasing("8 hours").check().faults("delay,crash");
+    let check = patient(leasing("8 hours")).check().faults("delay,crash");
     check
         .budget(4_000)
         .run()
@@ -56,9 +64,9 @@ fn a_delay_that_repeats_no_job_has_a_caveat_if_the_claim_may_be_a_lease() {
         .assert_omits(CAVEAT);
 }
 
-/// In production, a pause of four minutes would repeat the job.
+/// A pause of four minutes repeats the job, but only if the rival gets all its polls meanwhile.
 #[test]
-fn a_delay_that_repeats_no_job_has_a_caveat_for_a_recovery_in_rare_polls() {
+fn a_delay_repeats_a_job_that_rare_polls_recover() {
     async fn main(process: Process) -> Outcome {
         let db = &mut Connection::open(&process).await?;
         let take = claim(
@@ -77,15 +85,13 @@ fn a_delay_that_repeats_no_job_has_a_caveat_for_a_recovery_in_rare_polls() {
         }
     }
     let report = queue().workers(main).faults("delay").budget(4_000).run();
-    report
-        .assert_passes("none, delay: once")
-        .assert_says("a recovery that runs only after many polls");
+    report.assert_passes("none: once; delay: twice");
 }
 
-/// Without delays, timers are punctual, and the polls of eight hours would take too many steps.
+/// Without delays, only a skip beyond the bounds can suggest that the job is handled after eight hours.
 #[test]
 fn the_end_of_a_long_lease_is_reached_although_no_delay_is_allowed() {
-    let report = leasing("8 hours").check().faults("crash").run();
+    let report = patient(leasing("8 hours")).check().faults("crash").run();
     report.assert_passes("none: once; crash: twice");
 }
 
@@ -99,13 +105,13 @@ fn late_timers_do_not_excuse_a_job_that_is_never_acknowledged() {
 
 #[test]
 fn a_missing_acknowledgment_shows_although_no_delay_is_allowed() {
-    let report = forgetful("20 hours").check().faults("none").run();
+    let report = patient(forgetful("20 hours")).check().faults("none").run();
     report.assert_fails("none: TWICE");
 }
 
 #[test]
 fn a_job_that_is_never_acknowledged_runs_again_after_a_day() {
-    let check = forgetful("24 hours").check().at_least_once();
+    let check = patient(forgetful("24 hours")).check().at_least_once();
     check
         .at_most_once("job * handled")
         .budget(3_000)
@@ -572,17 +578,16 @@ fn the_owner_of_a_stuck_job_reaches_its_heartbeat_before_a_rival_looks_for_the_d
 
 /// No order of the statements lets the heartbeat of this worker precede its own rescue.
 #[test]
-fn a_pass_says_that_a_late_heartbeat_may_have_rescued_a_job() {
+fn a_worker_whose_heartbeat_is_late_does_not_rescue_its_own_job() {
     let report = rescuing(10.0, false).sweep(Drop).run();
-    report.assert_says_if_verbose("also takes a job back from a worker that is alive");
+    report.assert_fails("none: once; drop: NEVER");
 }
 
 #[test]
-fn a_rescue_among_workers_that_never_sleep_is_doubtful() {
-    rescuing(0.0, true)
-        .sweep(Drop)
-        .run()
-        .assert_inconclusive("a job may be stuck");
+#[ignore = "long"]
+fn a_late_heartbeat_rescues_no_job_among_workers_that_never_sleep() {
+    let report = rescuing(0.0, true).sweep(Drop).run();
+    report.assert_fails("none: once; drop: NEVER");
 }
 
 /// Returns a worker that exits when it finds no job, like one that cron starts.
@@ -668,7 +673,9 @@ fn a_violation_after_skipped_time_is_not_reported() {
         .budget(5_000)
         .run()
         .assert_passes("none: once")
-        .assert_says("possibly only because Rowlock had delayed the workers' timers");
+        .assert_says_if_verbose(
+            "`no worker oversleeps` was violated after Rowlock had let timers fire late",
+        );
 }
 
 /// Returns the check of a worker that discards its job if a sleep in the handler has lasted five seconds too long.

@@ -394,6 +394,7 @@ fn counts(exploration: &Exploration) -> Vec<String> {
 fn stage_line(stage: &StageCost) -> String {
     let counts = [
         (stage.steps, "step"),
+        (stage.reserve_steps, "reserve step"),
         (stage.rounds, "round"),
         (stage.starts, "start"),
     ];

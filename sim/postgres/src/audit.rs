@@ -92,7 +92,7 @@ fn name_in_query(table: &Table) -> String {
 }
 
 impl Store {
-    /// Returns whether written rows are being traced, which they are at every level.
+    /// Returns whether written rows are being traced, which needs any level but `Off`.
     #[inline]
     pub(crate) fn traces_writes(&self) -> bool {
         self.world.trace.level() != TraceLevel::Off

@@ -299,11 +299,13 @@ time.sleep(60)";
     let Some(mut instance) = python(script) else {
         return;
     };
+    let mut were_parked = !can_watch_descriptors();
     for connection in [1, 3, 2, 2, 1, 1, 3] {
         let input = Input::Send(ConnectionId(connection), b"x");
         assert_eq!(answer(&mut instance, input), "x");
-        assert!(!can_watch_descriptors() || parked_threads(&instance) == 4);
+        were_parked |= parked_threads(&instance) == 4;
     }
+    assert!(were_parked);
 }
 
 /// See `SO_RCVTIMEO` in socket(7), and the errors of recv(2).

@@ -23,7 +23,7 @@ use std::ops::Range;
 use rowlock_model::note::Note;
 
 use super::sweep::BATCH_JOBS;
-use super::{Catalog, RACE_GATHERING};
+use super::{Catalog, RACE_GATHERING, burst};
 use crate::history::{Claims, EventRole, History, Record};
 use crate::judge::{Places, Unknown};
 use crate::plan::{Action, Plan, Trigger};
@@ -48,8 +48,10 @@ pub(crate) enum Backlog {
     /// This many jobs, which only measure the size of a batch and the capacity of the workers. The
     /// episode ends as soon as one job has been handled.
     Measurement(usize),
-    /// This many jobs, which are exactly one batch, or the capacity of the workers.
+    /// This many jobs, which may be exactly one batch.
     Exact(usize),
+    /// This many jobs, which are the capacity of the workers.
+    Capacity(usize),
     /// This many jobs, which the [generator](super::generator) has drawn.
     Drawn(usize),
 }
@@ -58,25 +60,32 @@ impl Backlog {
     fn jobs(self) -> usize {
         match self {
             Backlog::First => JOBS,
-            Backlog::Measurement(jobs) | Backlog::Exact(jobs) | Backlog::Drawn(jobs) => jobs,
+            Backlog::Measurement(jobs)
+            | Backlog::Exact(jobs)
+            | Backlog::Capacity(jobs)
+            | Backlog::Drawn(jobs) => jobs,
         }
     }
 }
 
 impl Catalog {
     /// Returns the plan of the episode with `backlog`. The workers keep running for `settling`
-    /// microseconds after the last job.
-    pub(crate) fn backlog(&mut self, backlog: Backlog, settling: i64) -> Plan {
+    /// microseconds after the last job. Unless the jobs `are_old`, they arrive together when the workers have started.
+    pub(crate) fn backlog(&mut self, backlog: Backlog, settling: i64, are_old: bool) -> Plan {
         // A user who rules out long pauses of a worker has not ruled out a long queue.
         let age = max_delay(&self.bounds).max(HOUR);
         let mut plan = self.settling_for(backlog.jobs(), settling);
         plan.timers.gathering = RACE_GATHERING;
         // The lateness of each timer in a handler would add up over the jobs of a batch.
         plan.timers.tolerance = 0;
-        plan.rules.extend([
-            Trigger::JobsAdded.then(Action::Advance(age)),
-            Trigger::JobsAdded.then(Action::Start(self.roster.indexes().collect())),
-        ]);
+        if are_old {
+            plan.rules.extend([
+                Trigger::JobsAdded.then(Action::Advance(age)),
+                Trigger::JobsAdded.then(Action::Start(self.roster.indexes().collect())),
+            ]);
+        } else {
+            plan.rules = burst(backlog.jobs());
+        }
         if let Backlog::Measurement(_) = backlog {
             plan.rules.push(Trigger::JobHandled.then(Action::End));
         }
@@ -96,11 +105,13 @@ pub(crate) fn waiting_jobs(plan: &Plan) -> usize {
 /// Returns the note on an episode with `backlog` that could not be judged for this `reason`. Its jobs had
 /// an `age` in microseconds.
 pub(crate) fn gap_note(backlog: Backlog, reason: &Unknown, age: i64) -> Note {
-    let age = duration(age);
-    let subject = if matches!(backlog, Backlog::Measurement(_) | Backlog::Exact(_)) {
+    let subject = if !matches!(backlog, Backlog::First | Backlog::Drawn(_)) || age == 0 {
         "as many jobs as the workers can take at once, as in a full batch"
     } else {
-        &format!("a full batch, or any jobs that are {age} old when the workers start")
+        &format!(
+            "any jobs that are {} old when the workers start",
+            duration(age)
+        )
     };
     let reason = match reason {
         Unknown::Discarded(property) => &format!(
@@ -124,8 +135,6 @@ pub(crate) fn gap_note(backlog: Backlog, reason: &Unknown, age: i64) -> Note {
 
 /// Returns what remains unknown after the workers have handled a batch in `micros` microseconds, and have
 /// repeated no job. `rows` is the size of the batch, of which at most [`BATCH_MAX`] jobs were tested.
-///
-/// The lease may have expired unnoticed, as it does if a periodic task releases jobs and was not yet due.
 fn batch_note(rows: usize, micros: i64) -> Note {
     let (size, test) = describe_test(rows, micros);
     Note::coverage(format!(
@@ -169,7 +178,7 @@ pub(crate) struct BacklogFacts {
     row_counts: RowCounts,
     /// The number of jobs that the workers had [taken](Claims::taken) when the first job was handled.
     taken_jobs: Option<usize>,
-    /// The period from the start of the workers until the last handled job, in microseconds.
+    /// The period from the start of the workers, or the arrival of the jobs, until the last handled job, in microseconds.
     period: Range<i64>,
 }
 
@@ -181,8 +190,8 @@ impl BacklogFacts {
         for entry in history.entries() {
             claims.observe(entry);
             match &entry.record {
-                Record::Acted(Action::Start(workers)) => {
-                    facts.workers = workers.len();
+                Record::Started { .. } | Record::JobSent if facts.taken_jobs.is_none() => {
+                    facts.workers += usize::from(matches!(entry.record, Record::Started { .. }));
                     facts.period = entry.micros..entry.micros;
                 }
                 Record::Rows { site, count } => {
@@ -322,7 +331,7 @@ pub(crate) fn test_further_backlogs<E>(
             .facts
             .taken_jobs
             .filter(|jobs| *jobs > covered_jobs)
-        && let Some(facts) = run(Backlog::Exact(jobs.min(BATCH_MAX)))?
+        && let Some(facts) = run(Backlog::Capacity(jobs.min(BATCH_MAX)))?
     {
         notes.push(capacity_note(jobs, facts.micros()));
     } else if batches.last().is_some_and(|rows| *rows > BATCH_MAX) && measured.may_hide_capacity() {
@@ -375,15 +384,15 @@ mod tests {
 
     #[test]
     fn a_backlog_has_exactly_one_batch_or_the_capacity_of_the_workers() {
-        use Backlog::Exact;
+        use Backlog::{Capacity, Exact};
         let [short, long] = MEASURED_JOBS.map(Backlog::Measurement);
         assert_eq!(further_backlogs(1, 2), []);
-        assert_eq!(further_backlogs(1, 4), [Exact(4)]);
-        assert_eq!(further_backlogs(1, 22), [short, Exact(22)]);
-        assert_eq!(further_backlogs(1, 24), [short, long, Exact(24)]);
-        assert_eq!(further_backlogs(1, 1_000), [short, long, Exact(100)]);
+        assert_eq!(further_backlogs(1, 4), [Capacity(4)]);
+        assert_eq!(further_backlogs(1, 22), [short, Capacity(22)]);
+        assert_eq!(further_backlogs(1, 24), [short, long, Capacity(24)]);
+        assert_eq!(further_backlogs(1, 1_000), [short, long, Capacity(100)]);
         assert_eq!(further_backlogs(3, 6), [Exact(3), short]);
-        assert_eq!(further_backlogs(3, 18), [Exact(3), short, Exact(18)]);
+        assert_eq!(further_backlogs(3, 18), [Exact(3), short, Capacity(18)]);
         assert_eq!(further_backlogs(20, 40), [short, Exact(20), long]);
         assert_eq!(further_backlogs(40, 80), [short, long, Exact(40)]);
     }

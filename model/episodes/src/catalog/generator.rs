@@ -36,7 +36,7 @@ pub(crate) enum Burst {
     Few,
     /// Exactly the [measured](Load) batch or capacity of the workers.
     Full,
-    /// As many jobs as the steps of the run allow, up to 64.
+    /// As many jobs as the steps of the run allow, up to 64. The first such burst outlasts several wake-ups in any case.
     Many,
 }
 
@@ -157,6 +157,12 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
+    /// Returns the size of a burst that this many `workers` cannot finish in a few wake-ups.
+    pub(crate) fn lasting_jobs(&self, workers: usize) -> usize {
+        let batch = self.load.map_or(1, |load| load.jobs);
+        MANY_JOBS.1.min(MANY_JOBS.0 * workers * batch)
+    }
+
     /// Returns the size of the largest burst that `steps` steps of the budget pay for.
     pub(crate) fn affordable_jobs(&self, steps: u64) -> usize {
         let jobs = steps.checked_div(self.job_steps).unwrap_or(0);

@@ -37,8 +37,13 @@ pub(crate) struct JobPath {
     pub(crate) places: Vec<Place>,
     /// Whether the claim is stored in a row of the job, as a lease is. Such a claim may expire, unlike a lock.
     pub(crate) has_stored_claim: bool,
-    /// Whether time passes between the claim and the acknowledgment, as it does if the handler sleeps.
-    pub(crate) takes_time: bool,
+    /// The microseconds for which the workers wait between the claim and the acknowledgment, as when the handler sleeps.
+    pub(crate) micros: i64,
+    /// Whether a worker takes a further job before it has finished the first, if two arrive together.
+    pub(crate) takes_several: bool,
+    /// The writes between the first change of the job and its handler that idle workers do not make, such as those of
+    /// an earlier queue through which the job passes.
+    pub(crate) inner_writes: BTreeSet<Place>,
     /// The statement with which the acknowledgment begins after the handler. For example, of
     /// `SELECT finish_job(1)` and `COMMIT`, the second is the core point, but the first already locks the job.
     pub(crate) start_of_acknowledgment: Option<Place>,
@@ -57,6 +62,7 @@ struct Visit {
     place: Place,
     /// How often the workers had waited before the step.
     waits: usize,
+    micros: i64,
     /// Whether the step has committed a change to a row that the producer had inserted for the job.
     changes_job: bool,
     /// Whether that commit has left a row behind, and its session holds no lock that could be the claim.
@@ -94,7 +100,10 @@ impl JobPath {
 
         let mut path = JobPath {
             has_stored_claim: claim.is_some_and(|claim| claim.may_lease_job),
-            takes_time: claim.is_some_and(|claim| claim.waits < visits[end].waits),
+            micros: claim
+                .filter(|it| it.waits < visits[end].waits)
+                .map_or(0, |it| visits[end].micros - it.micros),
+            takes_several: takes_several(entries),
             ..JobPath::default()
         };
         path.core
@@ -126,6 +135,14 @@ impl JobPath {
             path.further_changes
                 .extend(changes.map(|visit| visit.place));
             path.further_changes.remove(&visits[first].place);
+            let last_event = visits.iter().rfind(|it| it.place.kind == PlaceKind::Event);
+            let idle = visits
+                .iter()
+                .filter(|it| Some(it.waits) > last_event.map(|last| last.waits));
+            let idle = BTreeSet::from_iter(idle.map(|it| it.place));
+            let inner = visits[first..at].iter().map(|it| it.place);
+            path.inner_writes
+                .extend(inner.filter(|it| it.is_work() && !idle.contains(it)));
             path.periodic_writes = periodic_writes(&visits[..first]);
         }
         path
@@ -140,6 +157,49 @@ impl JobPath {
     pub(crate) fn is_core(&self, place: Place) -> bool {
         self.core.iter().any(|(_, core)| *core == place)
     }
+}
+
+/// Returns whether a worker in `entries` changes two jobs before either is handled, or a statement has more rows in the
+/// last episode than ever before. That episode must have two jobs, and the one before it a single job.
+fn takes_several(entries: &[Entry]) -> bool {
+    let last = entries
+        .iter()
+        .rposition(|it| matches!(it.record, Record::Began(_)));
+    let (earlier, later) = entries.split_at(last.unwrap_or(entries.len()));
+    let has_had = |site: u64, count: usize| {
+        let mut records = earlier.iter().map(|it| &it.record);
+        records.any(|it| matches!(it, Record::Rows { site: own, count: rows } if *own == site && *rows >= count))
+    };
+    let mut rows = JobRows::default();
+    let mut taken = BTreeMap::<usize, BTreeSet<u32>>::new();
+    let is_open = |entry: &&Entry| {
+        !matches!(
+            entry.record,
+            Record::Event {
+                role: EventRole::Handled,
+                ..
+            }
+        )
+    };
+    later
+        .iter()
+        .take_while(is_open)
+        .any(|entry| match &entry.record {
+            Record::Rows { site, count } => *count > 1 && !has_had(*site, *count),
+            Record::Changed { writer, changes } => {
+                let changed = rows
+                    .commit(*writer, changes)
+                    .into_iter()
+                    .flat_map(|it| it.jobs);
+                let Writer::Worker(worker) = writer else {
+                    return false;
+                };
+                let own = taken.entry(*worker).or_default();
+                own.extend(changed);
+                own.len() > 1
+            }
+            _ => false,
+        })
 }
 
 /// Returns the writes that occur in `visits` between at least three different waits, with the numbers of
@@ -190,6 +250,7 @@ fn visits(entries: &[Entry]) -> (Vec<Visit>, Option<usize>) {
                 worker,
                 place,
                 waits,
+                micros: entry.micros,
                 changes_job: false,
                 may_lease_job: false,
             }),

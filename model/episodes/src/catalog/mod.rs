@@ -7,6 +7,7 @@
 //! * `generator` chooses the parameters of the other runs, and `random` draws the plans of their episodes.
 //! * `polls` finds the statements with which the workers look for jobs.
 //! * `backlog` lets jobs age before the workers start, and adds enough of them to keep the workers busy.
+//! * `rare_statements` times a batch so that it ends just after a periodic task, such as a reaper.
 //! * `failure` makes the handler of a job fail.
 //! * `simpler` proposes simpler plans for a run that violates a property.
 
@@ -16,6 +17,7 @@ pub(crate) mod generator;
 pub(crate) mod job_path;
 pub(crate) mod polls;
 pub(crate) mod random;
+pub(crate) mod rare_statements;
 pub(crate) mod recovery;
 pub(crate) mod simpler;
 pub(crate) mod sweep;
@@ -32,13 +34,9 @@ use crate::plan::{
 use crate::roster::Roster;
 use crate::time::{
     LEAST_LATENESS, LONG_SETTLING, MILLISECOND, SECOND, SETTLING, SHORT_SETTLING, YEAR,
-    allowed_lateness,
+    allowed_lateness, max_delay,
 };
 use rowlock_testbed::sampler::Sampler;
-
-/// The length of a quick restart of the database, in microseconds. A worker that exits in a long
-/// outage may survive this one, but without one of its tasks.
-const BRIEF_OUTAGE: i64 = 5 * SECOND;
 
 /// The [gathering](Timers::gathering) of most episodes, in microseconds.
 const GATHERING: i64 = 50 * MILLISECOND;
@@ -63,6 +61,8 @@ pub(crate) struct AimedFault {
     has_late_rival: bool,
     /// Whether an episode has already failed to reach the place of this fault.
     is_retried: bool,
+    /// Whether this is the [brief twin](sweep::Sweep::add_brief_faults) of a longer fault.
+    pub(crate) is_twin: bool,
 }
 
 impl AimedFault {
@@ -72,6 +72,7 @@ impl AimedFault {
             fault,
             has_late_rival: false,
             is_retried: false,
+            is_twin: false,
         }
     }
 }
@@ -130,6 +131,7 @@ impl Catalog {
                 tolerance: LEAST_LATENESS,
                 gathering: GATHERING,
                 is_hurried: self.is_hurried,
+                patience: None,
             },
             settling: Settling {
                 // Without a producer, no later episode continues this run.
@@ -138,10 +140,8 @@ impl Catalog {
                 } else {
                     SHORT_SETTLING
                 },
-                steps_max: None,
-                ends_at_repetition: false,
                 awaits_listeners: true,
-                horizon_steps_max: None,
+                ..Settling::default()
             },
             cost_max: None,
             runs_once: self.runs_once,
@@ -166,13 +166,27 @@ impl Catalog {
         plan
     }
 
-    /// Like [`orderly`](Self::orderly), with a fault.
+    /// Like [`orderly`](Self::orderly), with a fault. Several jobs arrive before any worker reacts.
     pub(crate) fn faulty(&mut self, jobs: usize, aimed: AimedFault) -> Plan {
         let mut plan = self.orderly(jobs);
+        if plan.jobs() > 1 {
+            plan.rules = burst(jobs);
+        }
         self.add_fault(&mut plan, aimed);
         if plan.has_late_start() {
             plan.settling.micros = SETTLING;
         }
+        plan
+    }
+
+    /// Returns the plan in which a worker pauses for the maximum delay, just after it has reported its job at `handler`.
+    pub(crate) fn longest_pause(&self, handler: Place) -> Plan {
+        let pause = Fault::new(Injection::Pause, max_delay(&self.bounds));
+        let mut plan = self.fixed(1);
+        self.add_fault(
+            &mut plan,
+            AimedFault::new(Trigger::at(handler, Moment::After), pause),
+        );
         plan
     }
 
@@ -225,6 +239,26 @@ impl Catalog {
         plan
     }
 
+    /// Returns the plans that follow a fault whose worker is still running. That worker gets a fresh job while its rival is
+    /// idle, and the two then race for another. A fault may have ended the thread that renews its leases, or the session that
+    /// kept its rival out. `poll` is the digest of a poll, and `place` is the first on the path of a job.
+    pub(crate) fn aftermath(&mut self, poll: Option<u64>, place: Place) -> [Plan; 2] {
+        let mut fresh = self.orderly(1);
+        if let Some(site) = poll {
+            fresh.rules[0].trigger = Trigger::Poll { site };
+        }
+        fresh.rules.push(Trigger::Now.then(Action::PreferStruck));
+        let mut race = self.orderly(1);
+        race.order = Order::Racing;
+        race.timers.gathering = self.strict_gathering();
+        race.rules
+            .push(Trigger::at(place, Moment::Before).then(Action::Hold));
+        [fresh, race].map(|mut plan| {
+            plan.settling = Settling::default();
+            plan
+        })
+    }
+
     /// Returns the plan of a *solo*, which tests whether a worker that is [in doubt](super::history::Doubt)
     /// still takes jobs. As long as another worker does the work, no property shows that it has stopped.
     ///
@@ -239,8 +273,6 @@ impl Catalog {
             |other: &usize| *other != worker && handlers.contains(&self.roster.program(*other));
         let others = Vec::from_iter(self.roster.indexes().filter(is_other));
         let mut plan = self.fixed(1);
-        // A solo can only report a lost job, and timers fire on time before a job counts as lost.
-        plan.timers.punctuality = Punctuality::Late;
         plan.rules.extend([
             Trigger::Now.then(Action::Suspend(others.clone())),
             Trigger::JobWaiting(patience).then(Action::Crash(others)),

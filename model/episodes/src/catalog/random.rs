@@ -135,6 +135,9 @@ impl Catalog {
         let jobs = self.draw_jobs(size, progress.steps_left, workload);
         match size {
             Burst::One => vec![prompt_job()],
+            Burst::Many if run.is_aimed => {
+                burst(jobs.max(workload.lasting_jobs(self.roster.workers.len())))
+            }
             Burst::Full | Burst::Many => burst(jobs),
             // All workers can claim at the same moment only if each of them finds a job.
             Burst::Few
@@ -309,6 +312,7 @@ fn draw_fault(
         },
         has_late_rival,
         is_retried: false,
+        is_twin: false,
     })
 }
 

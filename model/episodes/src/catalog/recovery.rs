@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{AimedFault, Catalog};
 use crate::history::{Entry, EventRole, Record};
-use crate::plan::{Action, Injection, Moment, Place, PlaceKind, Plan, Trigger};
+use crate::plan::{Action, Injection, Place, PlaceKind, Plan};
 use crate::roster::Roster;
 use crate::time::NOTABLE_LATENESS;
 
@@ -103,7 +103,7 @@ impl Recoveries {
             .extend(commits.iter().map(|commit| commit.place));
     }
 
-    /// Learns from the `entries` of an episode with one job and the fault `cause`, which has taken `steps` steps
+    /// Learns from the `entries` of an episode with the fault `cause`, which has taken `steps` steps
     /// of the budget. A crash after the last handler could lose no job, so the writes after that do not count.
     pub(crate) fn add_episode(
         &mut self,
@@ -161,22 +161,16 @@ impl Recoveries {
 }
 
 impl Catalog {
-    /// Returns the plan with one job that injects `cause`, which has revealed a recovery point, and then `second`.
-    pub(crate) fn after_fault(&mut self, cause: AimedFault, second: AimedFault) -> Plan {
-        let mut plan = self.faulty(1, cause);
+    /// Returns the plan with `jobs` jobs that injects `cause`, which has revealed a recovery point, and then `second`.
+    pub(crate) fn after_fault(
+        &mut self,
+        jobs: usize,
+        cause: AimedFault,
+        second: AimedFault,
+    ) -> Plan {
+        let mut plan = self.faulty(jobs, cause);
         plan.rules
             .push(second.trigger.then(Action::Inject(second.fault)));
         plan
     }
-}
-
-/// Returns `plan` with its second fault moved to the end of the `handler`, where it certainly interrupts an
-/// attempt at the job.
-pub(crate) fn with_second_attempt_interrupted(plan: &Plan, handler: Place) -> Plan {
-    let mut plan = plan.clone();
-    let faulty = plan.rules.iter_mut().filter(|rule| rule.fault().is_some());
-    for rule in faulty.skip(1) {
-        rule.trigger = Trigger::at(handler, Moment::Before);
-    }
-    plan
 }

@@ -5,15 +5,32 @@
 
 use rowlock_model::fault::FaultKind;
 
-use super::{BRIEF_OUTAGE, Catalog, prompt_job};
+use super::{Catalog, prompt_job};
 use crate::history::{InjectedFault, Summary};
-use crate::judge::{Control, Finding};
+use crate::judge::Finding;
 use crate::plan::{Action, Order, Plan, Punctuality, Rule, Trigger};
-use crate::time::{NOTABLE_LATENESS, SECOND, SETTLING, SHORT_SETTLING};
+use crate::time::{BRIEF, FINAL_SETTLING, SECOND, SETTLING, SHORT_SETTLING};
 
 /// The lengths to which an outage, a late start or the age of a backlog is shortened in a counterexample
 /// if possible, in microseconds. A confirmation can wait that long in real time.
-const CONFIRMABLE_WAITS: [i64; 3] = [BRIEF_OUTAGE, 40 * SECOND, 115 * SECOND];
+const CONFIRMABLE_WAITS: [i64; 3] = [BRIEF, 40 * SECOND, 115 * SECOND];
+
+/// The number of steps beyond which an exact run is too long to read.
+const READABLE_STEPS: usize = 2_000;
+
+/// Returns the plans of the exact run with this `summary` with the usual timers, if that run needs too many `steps` to show
+/// its result. Its witness has decided that result, so a run with skips may illustrate it.
+pub(crate) fn with_skips(summary: &Summary, steps: usize) -> Option<Vec<Plan>> {
+    let mut plans = summary.plans.clone();
+    for plan in &mut plans {
+        plan.timers.punctuality = Punctuality::Usual;
+        plan.timers.patience = None;
+    }
+    let last = plans.last_mut()?;
+    // Only the longest wait may go beyond the maximum delay.
+    last.settling.micros = last.settling.micros.max(FINAL_SETTLING);
+    (steps > READABLE_STEPS && summary.plan().is_exact()).then_some(plans)
+}
 
 /// A run that violates a property.
 #[derive(Clone, Copy)]
@@ -46,13 +63,12 @@ impl From<Vec<Plan>> for Candidate {
 pub(crate) type Pass = fn(Original<'_>) -> Vec<Candidate>;
 
 /// The passes for a run in which no worker has [stalled](Original::may_have_stall), in their order.
-pub(crate) const PASSES: [Pass; 6] = [
+pub(crate) const PASSES: [Pass; 5] = [
     fewer_episodes,
     one_fault,
     shorter_delay,
     confirmable_fault,
     shorter_advance,
-    usual_pace,
 ];
 
 impl Original<'_> {
@@ -72,19 +88,7 @@ impl Original<'_> {
     pub(crate) fn without_faults(self) -> Option<Vec<Plan>> {
         self.summary.faults.last()?;
         let last = self.last_episode(self.summary.since)?;
-        Some(Control::WithoutFaults.apply(&[last]))
-    }
-
-    /// Returns the plans of the run with timers on time, if it has lost a job without a fault but with late timers.
-    pub(crate) fn without_late_timers(self) -> Option<Vec<Plan>> {
-        let is_loss = self.finding.wait_micros.is_some() && self.finding.fault.is_none();
-        let is_late = self.finding.end.lateness >= NOTABLE_LATENESS;
-        // Exact timers would stay exact while the job is unfinished, so the run would never show its loss.
-        let mut plans = self.summary.plans.clone();
-        for plan in &mut plans {
-            plan.timers.punctuality = plan.timers.punctuality.max(Punctuality::Punctual);
-        }
-        (is_loss && is_late).then_some(plans)
+        Some(vec![last.without_faults()])
     }
 
     /// Returns the plan of the last episode, as it must be to stand alone. The pauses and the earlier
@@ -94,6 +98,9 @@ impl Original<'_> {
         let mut plan = self.summary.plans.last()?.clone();
         plan.settling.outlast(self.finding.end.micros - since);
         plan.settling.steps_max = None;
+        if let Some(patience) = &mut plan.timers.patience {
+            *patience = plan.settling.micros.max(*patience);
+        }
         Some(plan)
     }
 
@@ -146,9 +153,13 @@ fn fewer_episodes(original: Original<'_>) -> Vec<Candidate> {
         return Vec::new();
     };
     let mut alone = last.without_faults();
-    alone
-        .rules
-        .extend(injected.into_iter().flat_map(|it| original.rules_of(it)));
+    let fault = Vec::from_iter(injected.into_iter().flat_map(|it| original.rules_of(it)));
+    // A place can have only one rule, and a later episode may hold a worker where the fault has struck.
+    alone.rules.retain(|rule| {
+        let place = rule.trigger.place();
+        place.is_none() || fault.iter().all(|it| it.trigger.place() != place)
+    });
+    alone.rules.extend(fault);
     remove_passes(&mut alone);
     let mut orderly = Plan {
         order: Order::Orderly,
@@ -157,7 +168,8 @@ fn fewer_episodes(original: Original<'_>) -> Vec<Candidate> {
     orderly.rules.retain(|rule| !rule.adds_job());
     orderly.rules.extend((last.jobs() > 0).then(prompt_job));
 
-    let earlier = plans.len() - 1;
+    // The first episode of a witness only lets the workers start.
+    let earlier = plans.len() - 1 - usize::from(plans.len() > 1 && plans[0].rules.is_empty());
     let mut single = Vec::new();
     if last.order != Order::Orderly || last.jobs() > 1 || earlier > 0 {
         single.push(orderly);
@@ -175,7 +187,7 @@ fn fewer_episodes(original: Original<'_>) -> Vec<Candidate> {
         })
     });
     let counts = [1, 2, 4].into_iter().filter(|count| *count < earlier);
-    let suffixes = counts.map(|count| plans[earlier - count..].to_vec());
+    let suffixes = counts.map(|count| plans[plans.len() - 1 - count..].to_vec());
     let mut candidates = Vec::from_iter(reseeded.chain(suffixes).map(Candidate::from));
     // An episode that waits longer can have more steps than the several that it replaces.
     for candidate in candidates.iter_mut().filter(|_| earlier > 0) {
@@ -241,16 +253,6 @@ fn shorter_advance(original: Original<'_>) -> Vec<Candidate> {
     Vec::from_iter([0].into_iter().chain(CONFIRMABLE_WAITS).map(with_advance))
 }
 
-/// Proposes that no timer is [hurried](crate::plan::Timers::is_hurried), so that the workers poll
-/// more as they would in production. This pass is the last, because its run takes the most steps.
-fn usual_pace(original: Original<'_>) -> Vec<Candidate> {
-    let mut plans = original.summary.plans.clone();
-    for plan in &mut plans {
-        plan.timers.is_hurried = false;
-    }
-    Vec::from_iter((plans != original.summary.plans).then(|| plans.into()))
-}
-
 impl Catalog {
     /// The pass for a run that [may have a stall](Original::may_have_stall). It proposes each fault of the
     /// run alone and followed by a solo, with an outage that is as short as possible.
@@ -262,11 +264,10 @@ impl Catalog {
             for length in waits_below(length).filter(|_| is_outage).chain([length]) {
                 let with_jobs = |jobs| {
                     let mut plan = self.fixed(jobs);
-                    plan.settling.micros = SHORT_SETTLING;
                     plan.rules.extend(original.rules_of(injected));
                     set_fault_length(&mut plan, length);
                     remove_passes(&mut plan);
-                    plan
+                    plan.exact(None, SHORT_SETTLING)
                 };
                 let plan = with_jobs(injected.trigger.place().is_some().into());
                 candidates.push(Candidate {

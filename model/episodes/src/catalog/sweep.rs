@@ -15,13 +15,13 @@ use rowlock_model::schedule::Loss;
 use rowlock_model::verdict::Bounds;
 
 use super::job_path::{CorePoint, JobPath};
-use super::{AimedFault, BRIEF_OUTAGE, needs_statement};
+use super::{AimedFault, needs_statement};
 use crate::history::Strike;
 use crate::judge::Places;
 use crate::plan::{
     Fault, Injection, Moment, OutageForm, Place, PlaceKind, Trigger, Victim, Wakener,
 };
-use crate::time::{SETTLING, max_delay, max_length};
+use crate::time::{BRIEF, SETTLING, max_delay, max_length};
 
 /// The number of jobs that arrive together in the episode that finds the places.
 pub(crate) const BATCH_JOBS: usize = 2;
@@ -125,7 +125,7 @@ impl Sweep {
         };
         // Outages of idle workers come first, since a queue may lose an interrupted job by design, which
         // ends the sweep. A brief one can stall a worker that would exit during a long one.
-        let brief = longest.min(BRIEF_OUTAGE);
+        let brief = longest.min(BRIEF);
         let lengths = [longest]
             .into_iter()
             .chain((brief < longest).then_some(brief));
@@ -178,6 +178,7 @@ impl Sweep {
                     fault,
                     has_late_rival,
                     is_retried: false,
+                    is_twin: false,
                 });
                 // No worker knows about a job whose claim has lost its reply, so that job depends on the recovery.
                 // If the outage spares the other workers, they hide that the recovery does not survive a restart.
@@ -228,6 +229,7 @@ impl Sweep {
             fault: Fault::new(injection, length),
             has_late_rival: true,
             is_retried: false,
+            is_twin: false,
         });
         self.faults_of(Part::LateStarts).extend(faults);
     }
@@ -314,6 +316,42 @@ impl Sweep {
         }
     }
 
+    /// Gives each lasting fault at a core point a [brief](BRIEF) twin. A long fault lets every lease expire, which can
+    /// rescue a job that a brief one leaves stuck. The path must have been [set](Self::follow).
+    pub(crate) fn add_brief_faults(&mut self) {
+        let long = self
+            .remaining
+            .iter()
+            .filter(|aimed| aimed.fault.length > BRIEF);
+        let long = long.filter(|aimed| {
+            aimed
+                .trigger
+                .place()
+                .is_some_and(|place| self.path.is_core(place))
+        });
+        let brief = Vec::from_iter(long.filter_map(|aimed| {
+            let injection = match aimed.fault.injection {
+                Injection::Outage(_) => Injection::Outage(OutageForm::RESTART),
+                injection @ (Injection::Pause | Injection::SlowReply) => injection,
+                _ => return None,
+            };
+            Some(AimedFault::new(aimed.trigger, Fault::new(injection, BRIEF)))
+        }));
+        for aimed in brief {
+            if !self
+                .remaining
+                .iter()
+                .any(|it| (it.trigger, it.fault) == (aimed.trigger, aimed.fault))
+            {
+                self.remaining.push_back(AimedFault {
+                    is_twin: true,
+                    ..aimed
+                });
+            }
+        }
+        self.prioritize();
+    }
+
     /// Plans a crash just after the write at a [recovery point](super::recovery), unless it is a point already.
     pub(crate) fn add_recovery_point(&mut self, place: Place, cause: AimedFault) {
         if self.causes.contains_key(&place)
@@ -334,11 +372,9 @@ impl Sweep {
         self.causes.get(&aimed.trigger.place()?).copied()
     }
 
-    /// Returns `aimed` if its episode may reveal recovery points, for which it must have one fault and one job.
-    /// In a batch, the [control](super::recovery::with_second_attempt_interrupted) could interrupt the first
-    /// attempt at another job, and a queue that allows two attempts would be blamed for its limit.
+    /// Returns `aimed` if its episode may reveal recovery points, for which it must have one fault.
     pub(crate) fn as_cause(&self, aimed: AimedFault) -> Option<AimedFault> {
-        (self.cause_of(&aimed).is_none() && self.jobs_for(aimed) == 1).then_some(aimed)
+        self.cause_of(&aimed).is_none().then_some(aimed)
     }
 
     fn faults_of(&mut self, part: Part) -> &mut VecDeque<AimedFault> {
@@ -392,11 +428,14 @@ impl Sweep {
     }
 
     /// Returns whether a fault strikes a core point. The outages of idle workers and the late starts
-    /// count too, because each job can meet them.
+    /// count too, because each job can meet them, and so do the [inner writes](JobPath::inner_writes).
     pub(crate) fn is_core(&self, aimed: &AimedFault) -> bool {
         let place = aimed.trigger.place();
         !self.path.core.is_empty()
-            && (aimed.has_late_rival || place.is_none_or(|place| self.path.is_core(place)))
+            && (aimed.has_late_rival
+                || place.is_none_or(|place| {
+                    self.path.is_core(place) || self.path.inner_writes.contains(&place)
+                }))
     }
 
     /// Returns the fault for the next episode, or `None` if the selected part is finished.
@@ -410,7 +449,7 @@ impl Sweep {
     pub(crate) fn needs_solos_after(&self, aimed: AimedFault) -> bool {
         let place = aimed.trigger.place();
         let may_stall = match aimed.fault.injection {
-            Injection::Outage(_) => place.is_none() || aimed.fault.length <= BRIEF_OUTAGE,
+            Injection::Outage(_) => place.is_none() || aimed.fault.length <= BRIEF,
             Injection::Drop(_) | Injection::Kill(_) => {
                 place.is_some_and(|place| place.kind == PlaceKind::Read)
             }
@@ -419,14 +458,18 @@ impl Sweep {
         may_stall && self.upcoming().is_some()
     }
 
-    /// Returns the number of jobs for an episode with `aimed`. One job gives the shortest report, but
-    /// a worker sends some statements only for a batch, such as `DELETE ... WHERE id IN ($1, $2)`.
-    /// A worker that stops during its handler must also take care of the rest of its batch. If an
-    /// episode has not reached the place of the fault, later ones have a batch instead of one job, or the reverse.
+    /// Returns the number of jobs for an episode with `aimed`. A worker that takes several jobs must hold a further one when
+    /// the fault strikes, and so must any that stops during its handler. Some statements are sent only for a batch, such as
+    /// `DELETE ... WHERE id IN ($1, $2)`, and others only for a single job. If an episode has not reached the place of the
+    /// fault, later ones therefore have a batch instead of one job, or the reverse.
     pub(crate) fn jobs_for(&self, aimed: AimedFault) -> usize {
         let stops_in_handler = aimed.fault.injection == Injection::Shutdown
             && aimed.trigger.moment() == Some(Moment::NextWait);
-        let preferred = if stops_in_handler { BATCH_JOBS } else { 1 };
+        let preferred = if stops_in_handler || self.path.takes_several {
+            BATCH_JOBS
+        } else {
+            1
+        };
         let place = aimed.trigger.place();
         *place
             .and_then(|place| self.unreached.get(&place))
@@ -549,12 +592,7 @@ mod tests {
         lead_ins: &[u64],
         has_producer: bool,
     ) -> Sweep {
-        Sweep::new(
-            kind,
-            &seen(places, lead_ins),
-            2 * BRIEF_OUTAGE,
-            has_producer,
-        )
+        Sweep::new(kind, &seen(places, lead_ins), 2 * BRIEF, has_producer)
     }
 
     fn seen(places: &[PlaceKind], lead_ins: &[u64]) -> Places {
@@ -615,13 +653,30 @@ mod tests {
     }
 
     #[test]
-    fn an_episode_with_a_batch_reveals_no_recovery_point() {
-        let mut sweep = sweep(FaultKind::Crash);
-        let aimed = sweep.upcoming().unwrap();
-        assert!(sweep.as_cause(aimed).is_some());
-        sweep.record(Strike::Unreached);
-        assert_eq!(sweep.jobs_for(aimed), BATCH_JOBS);
-        assert!(sweep.as_cause(aimed).is_none());
+    fn every_fault_meets_a_further_job_and_a_brief_twin_if_the_worker_takes_several() {
+        use PlaceKind::{Event, Read, Write};
+        let places = seen(&[Read, Write, Event, Write], &[]).all().to_vec();
+        let mut sweep = sweep(FaultKind::Outage);
+        sweep.follow(&JobPath {
+            core: vec![(CorePoint::Claim, places[1])],
+            takes_several: true,
+            ..JobPath::default()
+        });
+        sweep.add_brief_faults();
+        assert!(
+            sweep
+                .remaining
+                .iter()
+                .all(|it| sweep.jobs_for(*it) == BATCH_JOBS)
+        );
+        let brief = sweep.remaining.iter().filter(|it| it.fault.length == BRIEF);
+        let aims = brief.map(|it| (site_of(*it), it.trigger.moment()));
+        let expected = [
+            (0, None),
+            (2, Some(Moment::NextWait)),
+            (2, Some(Moment::InFlight)),
+        ];
+        assert_eq!(Vec::from_iter(aims), expected);
     }
 
     #[test]
@@ -785,7 +840,7 @@ mod tests {
         let mut sweep = sweep_with_lead_ins(FaultKind::Outage, &places, &[2], true);
         sweep
             .remaining
-            .retain(|aimed| site_of(*aimed) > 0 && aimed.fault.length == BRIEF_OUTAGE);
+            .retain(|aimed| site_of(*aimed) > 0 && aimed.fault.length == BRIEF);
         assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 2]);
     }
 

@@ -55,13 +55,6 @@ impl Doubts {
         doubt
     }
 
-    /// Iterates over the workers that are in doubt because they have lost a connection.
-    pub(crate) fn disconnected(&self) -> impl Iterator<Item = (&usize, &Doubt)> {
-        self.workers
-            .iter()
-            .filter(|(_, doubt)| doubt.has_lost_connection)
-    }
-
     /// Records that a worker has lost the `connections`, after `jobs` jobs were added.
     pub(super) fn note_loss(&mut self, worker: usize, connections: &[usize], jobs: u32) {
         self.note_fault(worker, jobs).has_lost_connection = true;

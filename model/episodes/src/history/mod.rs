@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use self::claims::Claims;
 pub(crate) use self::doubts::Doubt;
-pub(crate) use self::horizon::{Horizon, LossEvidence};
+pub(crate) use self::horizon::{Horizon, LossEvidence, is_skip};
 pub(crate) use self::job_rows::JobRows;
 pub(crate) use self::progress::JobState;
 pub(crate) use self::record::{

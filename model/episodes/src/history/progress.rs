@@ -27,9 +27,9 @@ type Statement = (u64, Option<u64>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct JobState {
     /// The statements with which workers have changed the rows of the job.
-    writes: BTreeSet<Statement>,
+    pub(crate) writes: BTreeSet<Statement>,
     /// The last of those workers is still running. Many queues recover only the jobs of dead workers.
-    has_live_owner: bool,
+    pub(crate) has_live_owner: bool,
     /// A rule has stopped some workers, which the job may need.
     pub(crate) lacks_workers: bool,
 }
@@ -52,13 +52,6 @@ struct Job {
     /// Whether the job has been handled, or all end conditions have been satisfied since it was added.
     is_finished: bool,
     is_acknowledged: bool,
-    /// Whether `handler` is still running, and has sent no statement since it has reported the job.
-    has_silent_handler: bool,
-    /// The statements with which `handler` has changed the rows of the job since it has reported the job.
-    later_writes: BTreeSet<Statement>,
-    /// Whether `handler` is still running, and the last of those changes has repeated an earlier one, as the
-    /// renewal of a lease does.
-    is_renewed: bool,
     /// Whether a fault has struck any worker between the claim and the acknowledgment.
     has_met_fault: bool,
 }
@@ -94,10 +87,8 @@ pub(crate) struct JobProgress {
     changed: BTreeSet<u32>,
     /// The workers that have reported a job as handled since the last wait.
     recent_handlers: BTreeSet<usize>,
-    /// The handled jobs whose rows a worker has changed since the last wait.
-    recently_changed: BTreeSet<u32>,
     /// The statements that are only a part of an acknowledgment. After each of them, another statement has
-    /// changed the same handled job, without a wait or a fault in between.
+    /// changed the same handled job, without a fault in between.
     partial_acknowledgments: BTreeSet<Statement>,
 }
 
@@ -114,20 +105,12 @@ impl JobProgress {
                 job: Some(job),
                 ..
             } => self.note_handled(*worker, *job),
-            Record::Statement { worker, .. } => {
-                for job in self.handled_by(*worker) {
-                    job.has_silent_handler = false;
-                }
-            }
             Record::Unmet(None) => {
                 for job in self.jobs.values_mut() {
                     job.is_finished = true;
                 }
             }
-            Record::Waited { .. } => {
-                self.recent_handlers.clear();
-                self.recently_changed.clear();
-            }
+            Record::Waited { .. } => self.recent_handlers.clear(),
             // Another error, such as a serialization failure, may be that of a thread which has no job.
             Record::Error { worker, error, .. } if error.class == ErrorClass::ConnectionLost => {
                 self.note_fault(*worker);
@@ -140,18 +123,9 @@ impl JobProgress {
                 for job in self.jobs.values_mut() {
                     job.owner.take_if(|owner| owner == worker);
                 }
-                for job in self.handled_by(*worker) {
-                    job.has_silent_handler = false;
-                    job.is_renewed = false;
-                }
             }
             _ => {}
         }
-    }
-
-    fn handled_by(&mut self, worker: usize) -> impl Iterator<Item = &mut Job> {
-        let jobs = self.jobs.values_mut();
-        jobs.filter(move |job| job.handler == Some(worker))
     }
 
     fn note_changes(&mut self, writer: Writer, changes: &[RowChange]) {
@@ -193,8 +167,7 @@ impl JobProgress {
                 continue;
             };
             let previous = std::mem::replace(&mut job.last_write, statement);
-            let is_prompt = !self.recently_changed.insert(*number);
-            if is_prompt && !job.is_interrupted && previous != statement {
+            if !job.is_interrupted && previous != statement {
                 self.partial_acknowledgments.extend(previous);
             }
         }
@@ -206,9 +179,6 @@ impl JobProgress {
         for number in std::mem::take(&mut self.changed) {
             if let Some(job) = self.jobs.get_mut(&number) {
                 job.writes.extend(statement);
-                if job.handler.is_some() && job.owner == job.handler {
-                    job.is_renewed = statement.is_some_and(|it| !job.later_writes.insert(it));
-                }
                 job.is_in_flight =
                     job.holder.is_some() && (job.is_in_flight || is_claim || !job.is_interrupted);
             }
@@ -219,7 +189,6 @@ impl JobProgress {
         self.recent_handlers.insert(worker);
         if let Some(job) = self.jobs.get_mut(&number).filter(|job| !job.is_finished) {
             job.handler = Some(worker);
-            job.has_silent_handler = true;
             job.is_finished = true;
             if !job.is_interrupted {
                 self.claims.extend(&job.writes);
@@ -264,11 +233,6 @@ impl JobProgress {
         self.unfinished().filter_map(|(_, job)| job.holder)
     }
 
-    /// Like [`holders`](Self::holders), but includes the workers that have survived a fault.
-    pub(crate) fn owners(&self) -> impl Iterator<Item = usize> {
-        self.unfinished().filter_map(|(_, job)| job.owner)
-    }
-
     /// Returns whether a job is unfinished, and the rows of all such jobs have been deleted without a possible copy.
     pub(crate) fn are_unfinished_jobs_deleted(&self) -> bool {
         let may_exist = |job: u32| self.rows.has_row(job) || self.rows.may_have_copy(job);
@@ -276,7 +240,7 @@ impl JobProgress {
     }
 
     /// Returns the states of the unfinished jobs. If none of them has a known row, they share the default state.
-    pub(crate) fn unfinished_states(&self) -> Vec<JobState> {
+    pub(super) fn unfinished_states(&self) -> Vec<JobState> {
         let mut states = Vec::from_iter(self.unfinished().map(|(_, job)| job.state()));
         if states.is_empty() {
             states.push(JobState::default());
@@ -284,9 +248,14 @@ impl JobProgress {
         states
     }
 
-    /// Returns the states of the jobs that were handled but not fully acknowledged, and whose rows remain. The
+    /// Returns the state of the job with this number.
+    pub(crate) fn state_of(&self, job: u32) -> JobState {
+        self.jobs.get(&job).map(Job::state).unwrap_or_default()
+    }
+
+    /// Iterates over the numbers of the jobs that were handled but not fully acknowledged, and whose rows remain. The
     /// database cannot tell such a job from an abandoned one.
-    pub(crate) fn unacknowledged_states(&self) -> Vec<JobState> {
+    pub(crate) fn unacknowledged_jobs(&self) -> impl Iterator<Item = u32> {
         let jobs = self.jobs.iter().filter(|(number, job)| {
             // Without a fault, nothing has kept the worker from a further write. The statement may be final
             // for this job, even if maintenance has followed it at once for another.
@@ -299,15 +268,7 @@ impl JobProgress {
                 && (!job.is_acknowledged || is_partial)
                 && self.rows.has_row(**number)
         });
-        Vec::from_iter(jobs.map(|(_, job)| job.state()))
-    }
-
-    /// Iterates over the numbers of the jobs that have been reported as handled, but whose workers seem to be still
-    /// busy with them. Such a worker has sent no statement since, or keeps changing the job with the same one.
-    pub(crate) fn lingering_jobs(&self) -> impl Iterator<Item = u32> {
-        let jobs = self.jobs.iter();
-        let lingering = jobs.filter(|(_, job)| job.has_silent_handler || job.is_renewed);
-        lingering.map(|(number, _)| *number)
+        jobs.map(|(number, _)| *number)
     }
 
     /// Returns whether a fault has struck between the claim and the acknowledgment of the job with this number.
@@ -439,18 +400,9 @@ mod tests {
     #[test]
     fn only_a_write_to_the_job_or_a_prompt_one_acknowledges_it() {
         assert_only(
-            |progress| !progress.unacknowledged_states().is_empty(),
+            |progress| progress.unacknowledged_jobs().next().is_some(),
             &["+cH", "+cH.o", "+cH!o", "+cH+cHd"],
             &["+c", "+dH", "+cH.a", "+Ho", "+H.+Ho"],
-        );
-    }
-
-    #[test]
-    fn a_handled_job_lingers_while_its_worker_is_silent_or_renews_it() {
-        assert_only(
-            |progress| progress.lingering_jobs().next().is_some(),
-            &["+cH.", "+cH.r.r", "+cH.r.r.o"],
-            &["+c", "+cH.o", "+cHa", "+cHX", "+cH.r.r.a", "+cH.r.rX"],
         );
     }
 
@@ -464,18 +416,18 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_two_prompt_writes_does_not_complete_an_acknowledgment() {
+    fn the_first_of_two_writes_does_not_complete_an_acknowledgment() {
         assert_only(
-            |progress| !progress.unacknowledged_states().is_empty(),
-            &["+cHad+cHa!", "+cHab+cHaX"],
-            &["+cHab+cHab!", "+cHa.d+cHa!", "+cHaa+cHa!", "+cHa!d+cHa"],
+            |progress| progress.unacknowledged_jobs().next().is_some(),
+            &["+cHad+cHa!", "+cHab+cHaX", "+cHa.d+cHa!"],
+            &["+cHab+cHab!", "+cHaa+cHa!", "+cHa!d+cHa"],
         );
     }
 
     #[test]
     fn only_a_fault_leaves_an_acknowledgment_partial() {
         assert_only(
-            |progress| !progress.unacknowledged_states().is_empty(),
+            |progress| progress.unacknowledged_jobs().next().is_some(),
             &["+cHad+cHa!"],
             &["+cHad+cHa", "+cHaba"],
         );
@@ -484,7 +436,7 @@ mod tests {
     #[test]
     fn the_state_of_a_job_depends_on_its_writes_and_on_the_life_of_its_owner() {
         let state = |steps| after(steps).unfinished_states();
-        assert_eq!(state("+cX"), after("+cHX").unacknowledged_states());
+        assert_eq!(state("+cX"), [after("+cHX").state_of(1)]);
         assert_eq!(state("+cX"), state("+cHd+c!X"));
         assert_ne!(state("+cX"), state("+c!"));
         assert_ne!(state("+c!"), state("+c!f"));

@@ -35,7 +35,7 @@ pub(crate) enum Record {
     /// A rule keeps some workers from starting.
     Postponed(Postponement),
     /// All workers wait, and the clock is about to advance. The earliest timer will then be `late` by
-    /// this much, which is time that the workers have *skipped*.
+    /// this much, which may be a [skip](super::is_skip).
     Waited {
         late: i64,
     },
@@ -136,12 +136,6 @@ pub(crate) enum Record {
     SilentTimer {
         worker: usize,
     },
-    /// After a fault, a worker has written something new although periodic writes, such as heartbeats,
-    /// were overdue. Only their lateness may have let it recover a job.
-    DoubtfulRecovery,
-    /// Like `DoubtfulRecovery`, but the write has waited for the periodic writes that the workers had sent. A worker
-    /// may still have been about to send one.
-    LateRecovery,
     /// A deadlock has got its usual victim, although a busier table could have another.
     SparedVictim,
 

@@ -7,8 +7,8 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::{ErrorClass, Property};
 
 use super::doubts::Doubts;
-use super::horizon::Horizon;
-use super::progress::JobProgress;
+use super::horizon::{Horizon, is_skip};
+use super::progress::{JobProgress, JobState};
 use super::record::{Ending, Entry, EventRole, LostJob, Position, Postponement, Record};
 use super::submission::Submission;
 use crate::plan::{Action, Fault, Plan, Trigger};
@@ -37,6 +37,8 @@ pub(crate) struct InjectedFault {
     pub(crate) until: Option<i64>,
     /// If the fault is a delay, the time at which a worker last reported an event during it.
     pub(crate) last_event: Option<i64>,
+    /// Whether the process that the fault has struck is still running.
+    pub(crate) has_survivor: bool,
 }
 
 impl InjectedFault {
@@ -76,6 +78,8 @@ pub(crate) struct Summary {
     pub(crate) since: i64,
     /// The plans of the episodes that have begun.
     pub(crate) plans: Vec<Plan>,
+    /// The time at which each of them began.
+    pub(crate) beginnings: Vec<i64>,
     /// The number of jobs that have been added.
     pub(crate) jobs: u32,
     pub(crate) submission: Submission,
@@ -156,6 +160,22 @@ impl Summary {
         self.plans.last().expect("an episode has begun")
     }
 
+    /// Returns the index of the episode that has added the job with this number, or else that of the latest.
+    pub(crate) fn episode_of(&self, job: u32) -> usize {
+        let mut jobs = 0;
+        let adds_job = |plan: &Plan| {
+            jobs += plan.jobs();
+            jobs >= job as usize
+        };
+        let found = self.plans.iter().position(adds_job);
+        found.unwrap_or(self.plans.len() - 1)
+    }
+
+    /// Returns whether no wait of the run has been a [skip](super::is_skip).
+    pub(crate) fn is_exact(&self) -> bool {
+        !is_skip(self.lateness)
+    }
+
     /// Returns how old the first jobs of the run are planned to be when the workers start.
     pub(crate) fn backlog_age(&self) -> i64 {
         self.plans.first().map_or(0, Plan::advance)
@@ -210,6 +230,15 @@ impl Summary {
         episode.suspended.is_some() || episode.has_planned_crash || episode.has_planned_pause
     }
 
+    /// Returns the states of the unfinished jobs.
+    pub(crate) fn unfinished_states(&self) -> Vec<JobState> {
+        let mut states = self.progress.unfinished_states();
+        for state in &mut states {
+            state.lacks_workers = self.has_stopped_workers();
+        }
+        states
+    }
+
     /// Returns the first end condition that is violated.
     pub(crate) fn unmet_condition(&self) -> Option<&Property> {
         self.episode.unmet.as_ref().map(|(property, _)| property)
@@ -246,6 +275,7 @@ impl Summary {
             Record::Restored(number) => (self.number, self.since) = (*number, now),
             Record::Began(plan) => {
                 self.plans.push(Plan::clone(plan));
+                self.beginnings.push(now);
                 self.episode = EpisodeSummary {
                     since: now,
                     last_arrival: now,
@@ -292,6 +322,7 @@ impl Summary {
                 since: now,
                 until: None,
                 last_event: None,
+                has_survivor: true,
             }),
             Record::FaultEnded(at) => self.faults[*at].until = Some(now),
             Record::HandlerFailed { worker, line } => {
@@ -309,6 +340,9 @@ impl Summary {
             Record::Exited { worker, .. } => {
                 self.alive.remove(worker);
                 self.doubts.note_end(*worker);
+                for injected in &mut self.faults {
+                    injected.has_survivor &= injected.worker != *worker;
+                }
             }
             Record::Reached { place, .. } => {
                 let last = self.plan().faulty_rules().last();
@@ -369,7 +403,11 @@ impl Summary {
                 self.episode.exempts_failure = true;
                 self.exempt_failed_job();
             }
-            Action::AddJob | Action::Inject(_) | Action::Hold | Action::End => {}
+            Action::AddJob
+            | Action::Inject(_)
+            | Action::Hold
+            | Action::PreferStruck
+            | Action::End => {}
         }
     }
 

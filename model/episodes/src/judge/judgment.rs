@@ -4,6 +4,7 @@ use rowlock_model::Property;
 use rowlock_model::fault::FaultKind;
 
 use crate::history::{Doubt, Position, Summary};
+use crate::plan::Place;
 
 /// What an episode shows.
 #[derive(Debug)]
@@ -15,22 +16,23 @@ pub(crate) enum Judgment {
     Unknown(Unknown),
 }
 
-/// A *control* repeats a run without something that may have caused its violation. It is a
-/// [transformation](Control::apply) of the plans, and a rule for [reading](Control::conclude) the result.
+/// A *control* repeats a run with one change, in order to decide whether its finding counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Control {
+    /// No time is skipped. See [`Witnesses`](super::Witnesses).
+    Witness,
     /// No episode has a fault.
     WithoutFaults,
-    /// Timers are [exact](crate::plan::Punctuality::Exact) from the episode that adds this job,
-    /// which was handled again after late timers. Jobs are counted from 1.
-    ExactTimers { job: u32 },
+    /// The second of two faults that have lost a job strikes at the end of the handler, which has this place. The history
+    /// does not show whether a write of a recovery only puts a job back, or already begins its last permitted attempt.
+    SecondAttempt(Place),
 }
 
 /// Why an episode shows neither a pass nor a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unknown {
-    /// The property is violated, but the episode is not counted. Its timers had fired later than the
-    /// maximum delay allows, or its lost job had been added before the workers started.
+    /// The property is violated, but the episode is not counted. For example, its lost job had been added before the
+    /// workers started.
     Discarded(Property),
     /// The property is violated while some workers are suspended, which may be the only cause.
     FailsAlone(Property),
@@ -48,15 +50,13 @@ pub(crate) enum Unknown {
     OutOfBudget,
     /// The check has run out of steps while this end condition was not met.
     Unfinished(Property),
-    /// This end condition was still unmet after a skipped day, and the check has spent its steps before it had
-    /// [evidence](crate::history::LossEvidence) of a loss.
+    /// This end condition is unmet, and the check has spent its steps before it had [evidence](crate::history::LossEvidence)
+    /// of a loss.
     SuspectedLoss(Property),
-    /// The job was finished after a fault of this kind, but possibly only because Rowlock had delayed the
-    /// workers' heartbeats. See [`DoubtfulRecovery`](crate::history::Record::DoubtfulRecovery).
-    DoubtfulRecovery(FaultKind),
-    /// A job was handled again in a [control](Control::ExactTimers) whose timers have become late after all, while
-    /// the first worker was still busy with that job after its event. That may have let its lease expire.
-    DelayedAcknowledgment,
+    /// A run of this row has a violation if its workers are made to wake up together, and no exact one has repeated it.
+    NeedsGathering(Option<FaultKind>),
+    /// Two faults have lost a job, just as two interrupted attempts do.
+    LimitedAttempts,
     /// The check has run out of steps during this control.
     Uncontrolled(Control),
     /// The episode has reached the maximum number of steps.
@@ -73,14 +73,14 @@ impl Unknown {
             Unknown::Blocked
             | Unknown::Unfinished(_)
             | Unknown::SuspectedLoss(_)
-            | Unknown::DoubtfulRecovery(_)
-            | Unknown::DelayedAcknowledgment
+            | Unknown::NeedsGathering(_)
             | Unknown::Uncontrolled(_)
             | Unknown::TooLong
             | Unknown::CutOff => true,
             Unknown::Discarded(_)
             | Unknown::FailsAlone(_)
             | Unknown::LostAlone(_)
+            | Unknown::LimitedAttempts
             | Unknown::JobInDoubt
             | Unknown::BrokenProducer(_)
             | Unknown::OutOfBudget => false,
@@ -111,6 +111,14 @@ pub(crate) struct Finding {
     pub(crate) needs_fault: bool,
     /// The highest number of a job whose repetition was excused at the end of the run.
     pub(crate) excused_jobs: u32,
+    /// The number of the job that was handled again, if that is the violation.
+    pub(crate) repeated_job: Option<u32>,
+    /// Whether the run has had no fault but delays, and the bounds allow its skips as such.
+    pub(crate) is_within_delay: bool,
+    /// Whether timers were late while the repeated job was being handled, which excuses it if they have caused it.
+    pub(crate) is_tolerable_delay: bool,
+    /// If the run skips time only in order to be short enough to read, the number of steps of its witness.
+    pub(crate) witness_steps: Option<usize>,
 }
 
 /// A worker that is alive, but has left a job waiting until it was restarted.

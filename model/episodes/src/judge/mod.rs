@@ -8,6 +8,10 @@
 //! A violation needs evidence. If something that Rowlock has done may have caused a failure, although the
 //! user has not allowed it, the judgment is [unknown](Unknown), or asks for a [control](Control).
 //!
+//! **A [skip](crate::history::is_skip) of time may suggest a result, but only a run with exact timers decides one.** A skip
+//! is a delay, so only the row `delay` accepts it. In any other row, a violation needs a [witness](Witnesses) at once. A
+//! recovery or a tolerated repetition becomes a [suggestion](Suggestion), whose witness can wait until the run is over.
+//!
 //! The monitors of the properties see no faults, so they report every repetition of a job. In an
 //! episode, this module excuses a repetition that follows a fault, and records it in the table. In
 //! a search, the explorer does so, in `sim/explorer/src/state/observe.rs`.
@@ -15,31 +19,38 @@
 mod control;
 mod evidence;
 mod failure;
-mod horizon;
 mod judgment;
 mod places;
+mod suggestion;
 mod tally;
 #[cfg(test)]
 mod tests;
-
-use std::collections::BTreeSet;
+mod witness;
+mod witnessed;
 
 use rowlock_model::Property;
 use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition};
 use rowlock_model::verdict::Bounds;
 
-pub(crate) use self::control::ControlResult;
+pub(crate) use self::control::{
+    ControlResult, Testimony, conclude_second_attempt, conclude_without_faults, second_attempt,
+    without_faults,
+};
 pub(crate) use self::failure::{Account, Aftermath, is_retried, is_shared_failure};
 pub(crate) use self::judgment::{Control, Finding, Judgment, Stall, Unknown};
 pub(crate) use self::places::Places;
+use self::suggestion::Skips;
+pub(crate) use self::suggestion::{Question, Suggestion};
 pub(crate) use self::tally::Tally;
+pub(crate) use self::witness::Witnesses;
+pub(crate) use self::witnessed::Witnessed;
 use crate::history::{
-    Ending, Entry, Exit, History, JobState, LostJob, Position, Postponement, Record, Recovery,
-    Summary,
+    Ending, Entry, Exit, History, Horizon, LossEvidence, LostJob, Position, Postponement, Record,
+    Recovery, Summary, is_skip,
 };
-
+use crate::plan::Place;
 use crate::roster::Roster;
-use crate::time::{LEAST_LATENESS, NOTABLE_LATENESS, allowed_lateness, max_delay};
+use crate::time::{NOTABLE_LATENESS, allowed_lateness, horizon, max_delay};
 
 /// Judges the runs of one series, one after the other.
 #[derive(Debug)]
@@ -49,8 +60,14 @@ pub(crate) struct Judge {
     history: History,
     run: RunState,
     pub(crate) tally: Tally,
-    /// The states in which a job has waited through a whole horizon, in this series or an earlier one.
-    pub(crate) dormant_states: BTreeSet<JobState>,
+    /// The places that every job reaches, once they are known.
+    pub(crate) path: Vec<Place>,
+    /// The one among them at which a job is reported as handled.
+    pub(crate) handler: Option<Place>,
+    /// What the exact runs of this series and of the earlier ones have shown.
+    pub(crate) witnessed: Witnessed,
+    /// The results of the runs so far that still need a witness.
+    pub(crate) suggestions: Vec<Suggestion>,
     /// The entries of all runs as text, if that is kept.
     pub(crate) transcript: Option<String>,
 }
@@ -62,16 +79,16 @@ struct RunState {
     excused_jobs: u32,
     /// The highest number of a job that a worker may have been handling while a timer was late.
     delayed_jobs: u32,
-    /// The jobs that were reported as handled, but whose workers were still busy with them while a timer was late.
-    delayed_acknowledgments: BTreeSet<u32>,
     /// The sum of the lateness of the episode's timers since a worker may have begun a job. Timers that are each
     /// only slightly late can together make a handler outlast its lease.
     drift: i64,
     has_job_in_flight: bool,
-    /// The number of steps up to the first excused repetition of a job.
+    /// The number of steps up to the first excused repetition of a job that needs no witness.
     first_repetition: Option<usize>,
-    /// Whether the latest episode has a [doubtful recovery](Record::DoubtfulRecovery).
-    has_doubtful_recovery: bool,
+    first_suggested_repetition: Option<usize>,
+    /// Whether the latest episode has ended a horizon before the first skip of the run.
+    has_exact_horizon: bool,
+    skips: Skips,
     has_spared_victim: bool,
     /// Why the rest of the latest episode does not matter, if that is so.
     decision: Option<Decision>,
@@ -112,24 +129,29 @@ impl RunState {
         };
     }
 
-    fn observe(&mut self, entry: &Entry, summary: &Summary, tally: &mut Tally) {
+    fn observe(&mut self, entry: &Entry, summary: &Summary) {
         self.excuse(&entry.record, summary);
         match &entry.record {
             Record::Began(_) => {
                 self.decision = None;
                 self.stall = None;
                 self.has_waiting_jobs = false;
-                self.has_doubtful_recovery = false;
+                self.has_exact_horizon = false;
                 self.drift = 0;
             }
             Record::Postponed(Postponement::Total) => self.has_waiting_jobs = true,
-            Record::Waited { late } if summary.episode.is_handling => {
-                self.drift += late;
-                if *late > LEAST_LATENESS {
-                    self.delayed_jobs = summary.jobs;
-                    let lingering = summary.progress.lingering_jobs();
-                    self.delayed_acknowledgments.extend(lingering);
+            Record::Waited { late } => {
+                self.drift += i64::from(summary.episode.is_handling) * late;
+                if is_skip(*late) {
+                    self.skips.note_skip(summary, entry.micros);
+                    if summary.episode.is_handling {
+                        self.delayed_jobs = summary.jobs;
+                    }
                 }
+            }
+            Record::Horizon(_) => self.has_exact_horizon |= summary.is_exact(),
+            Record::Ended(ending) if !summary.plans.is_empty() => {
+                self.skips.end_episode(ending, summary, entry.micros)
             }
             // A visible claim shows that the earlier waits were not part of a handler.
             Record::Committed { .. }
@@ -139,10 +161,6 @@ impl RunState {
             }
             Record::Repeated(job) if *job > self.excused_jobs => {
                 self.decision = Some(Decision::Repeated(*job));
-            }
-            Record::Repeated(job) if !summary.has_stopped_workers() => {
-                self.first_repetition.get_or_insert(entry.steps);
-                tally.add_repetition(*job, entry.micros, summary);
             }
             Record::ProducerFailed(reason)
                 if summary.submission.recovery() == Some(Recovery::Impossible) =>
@@ -164,7 +182,6 @@ impl RunState {
             } if summary.plan().runs_once && summary.last_kind() == Some(FaultKind::Delay) => {
                 self.decision = Some(Decision::TimedOut);
             }
-            Record::DoubtfulRecovery => self.has_doubtful_recovery = true,
             Record::SparedVictim => self.has_spared_victim = true,
             Record::Overdue(_) => self.stall = Stall::of_suspect(summary),
             _ => {}
@@ -183,7 +200,10 @@ impl Judge {
             bounds,
             run: RunState::default(),
             tally,
-            dormant_states: BTreeSet::new(),
+            path: Vec::new(),
+            handler: None,
+            witnessed: Witnessed::default(),
+            suggestions: Vec::new(),
             transcript: None,
         }
     }
@@ -206,7 +226,9 @@ impl Judge {
 
     /// Ends the current run, and returns its history. Later entries belong to a new run.
     pub(crate) fn end_run(&mut self) -> History {
-        self.run = RunState::default();
+        let found = std::mem::take(&mut self.run).skips.into_suggestions();
+        let open = found.filter(|it| !self.witnessed.covers(it));
+        self.suggestions.extend(open);
         self.tally.begin_run(&self.roster);
         std::mem::replace(&mut self.history, History::new(&self.roster))
     }
@@ -218,10 +240,44 @@ impl Judge {
         }
         self.history.push(entry);
         let (entry, summary) = self.history.latest();
-        self.run.observe(entry, summary, &mut self.tally);
+        self.run.observe(entry, summary);
         self.tally.observe(entry, summary, &self.roster);
-        if matches!(entry.record, Record::Horizon(horizon) if horizon.is_complete()) {
-            self.note_complete_horizon();
+        match entry.record {
+            Record::Repeated(job) if !self.is_decided() && !summary.has_stopped_workers() => {
+                self.tolerate_repetition(job);
+            }
+            Record::Ended(Ending::Lost(LostJob {
+                evidence: Some(LossEvidence::Horizon),
+                ..
+            }))
+            | Record::Overdue(LostJob {
+                evidence: Some(LossEvidence::Horizon),
+                ..
+            }) if summary.plan().timers.patience.is_none() => {
+                for state in summary.unfinished_states() {
+                    self.witnessed
+                        .add_dormant(state, self.run.has_exact_horizon);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Acts on the latest entry, in which a fault excuses the repetition of `job`.
+    fn tolerate_repetition(&mut self, job: u32) {
+        let is_evidence = self.is_evidence(self.summary().lateness);
+        let (entry, summary) = self.history.latest();
+        self.run
+            .first_suggested_repetition
+            .get_or_insert(entry.steps);
+        self.run
+            .skips
+            .note_repetition(job, is_evidence, summary, entry.micros);
+        self.tally.note_excuse(job, entry.micros, summary);
+        if let Some(kind) = summary.last_kind().filter(|_| is_evidence) {
+            self.run.first_repetition.get_or_insert(entry.steps);
+            self.tally.add_repetition(job, entry.micros, summary);
+            self.witnessed.add_repetition(kind);
         }
     }
 
@@ -239,12 +295,17 @@ impl Judge {
         self.run.decision.is_some()
     }
 
-    /// Returns whether every job so far may be handled again.
-    pub(crate) fn excuses_all_jobs(&self) -> bool {
-        self.run.excused_jobs >= self.summary().jobs
+    /// Like [`first_repetition`](Self::first_repetition), but the repetition may still need a witness.
+    pub(crate) fn first_suggested_repetition(&self) -> Option<usize> {
+        self.run.first_suggested_repetition
     }
 
-    /// Returns the number of steps up to the first repetition of a job that a fault has excused.
+    /// Returns whether a fault has excused the repetition of a job, even if that still needs a witness.
+    pub(crate) fn has_repetition(&self) -> bool {
+        self.run.first_suggested_repetition.is_some()
+    }
+
+    /// Returns the number of steps up to the first repetition of a job that a fault has excused, and that needs no witness.
     pub(crate) fn first_repetition(&self) -> Option<usize> {
         self.run.first_repetition
     }
@@ -257,17 +318,86 @@ impl Judge {
     /// Returns whether a timer or the start of the workers was later than the maximum delay allows. That
     /// is done to reach a distant time in few steps, but it may be the cause of any later violation.
     pub(crate) fn exceeds_bounds(&self) -> bool {
-        self.is_beyond_bounds(self.summary().lateness)
+        self.summary().lateness > allowed_lateness(&self.bounds) || self.is_too_old()
     }
 
-    /// Like [`exceeds_bounds`](Self::exceeds_bounds), at a point at which timers had been this late.
-    fn is_beyond_bounds(&self, lateness: i64) -> bool {
-        lateness > allowed_lateness(&self.bounds)
-            || self.summary().advance > max_delay(&self.bounds)
+    /// Returns whether a rule has advanced the clock by more than the maximum delay.
+    fn is_too_old(&self) -> bool {
+        self.summary().advance > max_delay(&self.bounds)
+    }
+
+    /// Returns whether the run has had no fault but delays, and may have timers that are this late.
+    fn is_within_delay(&self, lateness: i64) -> bool {
+        let summary = self.summary();
+        summary.faults.iter().all(|it| it.fault.is_delay())
+            && lateness.max(1) <= max_delay(&self.bounds)
+            && !summary.has_stopped_workers()
+    }
+
+    /// Returns whether the run decides a result of its row, at a point at which timers had been this late.
+    fn is_evidence(&self, lateness: i64) -> bool {
+        !is_skip(lateness) || (self.is_within_delay(lateness) && !self.summary().faults.is_empty())
+    }
+
+    /// Returns the length of a horizon in microseconds.
+    pub(crate) fn horizon(&self) -> i64 {
+        horizon(&self.bounds)
+    }
+
+    /// Like [`horizon`](Self::horizon), but the plan of the latest episode may have a length of its own.
+    pub(crate) fn patience(&self) -> i64 {
+        self.summary()
+            .plan()
+            .timers
+            .patience
+            .unwrap_or(self.horizon())
+    }
+
+    /// Returns whether an ordinary episode needs a horizon for a job that has waited `since` this point. That is so if the
+    /// loss may stand in the row `delay`. Any other is decided by the horizon of a witness.
+    pub(crate) fn needs_own_horizon(&self, since: Position) -> bool {
+        self.is_within_delay(since.lateness) && !self.discards_loss()
+    }
+
+    /// Returns whether no lost job would count. A queue may discard old jobs by design, or those that precede its
+    /// consumer's subscription.
+    fn discards_loss(&self) -> bool {
+        !self.summary().has_stopped_workers() && (self.run.has_waiting_jobs || self.is_too_old())
+    }
+
+    /// Returns why the unfinished jobs count as lost unless a skipped day brings them back, given that they have waited
+    /// through this much of a horizon. Returns `None` if a worker may still take them.
+    ///
+    /// Even a job without rows gets the least number of steps, because a worker may have it in its memory.
+    pub(crate) fn evidence_of_loss(&self, so_far: Horizon) -> Option<LossEvidence> {
+        let summary = self.summary();
+        let plan = summary.plan();
+        let has_shortcut = so_far.has_enough_steps() && plan.timers.patience.is_none();
+        let is_dormant = |state| self.witnessed.is_dormant(state, plan.is_exact());
+        if has_shortcut && summary.progress.are_unfinished_jobs_deleted() {
+            Some(LossEvidence::RowsDeleted)
+        } else if so_far.is_complete(self.patience()) {
+            Some(LossEvidence::Horizon)
+        } else {
+            let is_known = has_shortcut && summary.unfinished_states().iter().all(is_dormant);
+            is_known.then_some(LossEvidence::EarlierHorizon)
+        }
     }
 
     /// Returns the judgment of the episode that has just ended. A run in which none has begun has passed.
     pub(crate) fn judgment(&self) -> Judgment {
+        let judgment = self.read_ending();
+        if let Judgment::Violated(finding) = &judgment {
+            let is_exact = !is_skip(finding.end.lateness) || self.run.has_exact_horizon;
+            assert!(
+                is_exact || finding.fault == Some(FaultKind::Delay),
+                "no result outside the row `delay` rests on a skip"
+            );
+        }
+        judgment
+    }
+
+    fn read_ending(&self) -> Judgment {
         let Some(
             end @ Entry {
                 record: Record::Ended(ending),
@@ -284,12 +414,7 @@ impl Judge {
         match ending {
             Ending::Settled { .. } => match &self.summary().episode.overdue {
                 Some(lost) => self.judge_lost_job(lost, end.micros, self.run.stall),
-                None => match self.summary().last_kind() {
-                    Some(kind) if self.run.has_doubtful_recovery => {
-                        Unknown::DoubtfulRecovery(kind).into()
-                    }
-                    _ => Judgment::Passed,
-                },
+                None => Judgment::Passed,
             },
             Ending::Planned => Judgment::Passed,
             Ending::Lost(lost) => self.judge_lost_job(lost, end.micros, None),
@@ -316,26 +441,26 @@ impl Judge {
     }
 
     fn judge_violation(&self, property: &Property, end: Position) -> Judgment {
-        if self.exceeds_bounds() && !property.is_stated_as(ONLY_A_FAULT_REPEATS) {
-            Unknown::Discarded(property.clone()).into()
+        let finding = self.finding(property.clone(), end, None);
+        if self.is_too_old() && !property.is_stated_as(ONLY_A_FAULT_REPEATS) {
+            Unknown::Discarded(finding.property).into()
         } else if self.summary().has_stopped_workers() {
-            Unknown::FailsAlone(property.clone()).into()
+            Unknown::FailsAlone(finding.property).into()
+        } else if self.is_evidence(end.lateness) {
+            Judgment::Violated(finding)
         } else {
-            Judgment::Violated(self.finding(property.clone(), end, None))
+            Judgment::NeedsControl(Control::Witness, finding)
         }
     }
 
-    /// A repetition counts even if timers were later than the bounds allow, because its control shows
-    /// whether they have caused it.
+    /// Even in the row `delay`, a repetition needs a witness after late timers, which would excuse it.
     fn judge_repetition(&self, job: u32, end: Position) -> Judgment {
-        let finding = self.finding(Property::Stated(ONLY_A_FAULT_REPEATS.into()), end, None);
-        let control = Control::ExactTimers { job };
-        let plans = &self.summary().plans;
-        let may_be_delayed = job <= self.run.delayed_jobs || self.run.drift > LEAST_LATENESS;
-        if may_be_delayed && control.apply(plans) != *plans {
-            Judgment::NeedsControl(control, finding)
-        } else if self.run.delayed_acknowledgments.contains(&job) {
-            Unknown::DelayedAcknowledgment.into()
+        let mut finding = self.finding(Property::Stated(ONLY_A_FAULT_REPEATS.into()), end, None);
+        let has_drifted = is_skip(self.run.drift) && !self.summary().plan().is_exact();
+        finding.repeated_job = Some(job);
+        finding.is_tolerable_delay = job <= self.run.delayed_jobs || has_drifted;
+        if is_skip(end.lateness) || has_drifted {
+            Judgment::NeedsControl(Control::Witness, finding)
         } else {
             Judgment::Violated(finding)
         }
@@ -347,18 +472,23 @@ impl Judge {
         let property = lost.property.clone();
         let mut finding = self.finding_of_loss(lost, now);
         finding.stall = stall;
-        if self.discards_loss(lost.since) {
+        let has_own_horizon = summary.plan().is_exact() || self.needs_own_horizon(lost.since);
+        let is_evidence = self.run.has_exact_horizon
+            || summary.is_exact()
+            || (finding.is_within_delay && !summary.faults.is_empty());
+        if self.discards_loss() {
             Unknown::Discarded(property).into()
-        } else if lost.evidence.is_none() {
-            // The job has waited for a day, in which even a standby would have taken over.
+        } else if summary.has_stopped_workers() && summary.faults.is_empty() {
+            // The job needs one of the suspended workers even in a run without a fault.
+            Unknown::FailsAlone(property).into()
+        } else if lost.evidence.is_none() && has_own_horizon {
             Unknown::SuspectedLoss(property).into()
+        } else if lost.evidence.is_none() || !is_evidence {
+            Judgment::NeedsControl(Control::Witness, finding)
         } else if summary.has_stopped_workers() {
-            // The job may need one of the suspended workers even in a run without a fault.
-            if summary.faults.is_empty() {
-                Unknown::FailsAlone(property).into()
-            } else {
-                Judgment::NeedsControl(Control::WithoutFaults, finding)
-            }
+            Judgment::NeedsControl(Control::WithoutFaults, finding)
+        } else if let Some(handler) = self.handler.filter(|_| summary.own_faults().len() > 1) {
+            Judgment::NeedsControl(Control::SecondAttempt(handler), finding)
         } else {
             Judgment::Violated(finding)
         }
@@ -391,8 +521,8 @@ impl Judge {
     fn finding(&self, property: Property, end: Position, wait_micros: Option<i64>) -> Box<Finding> {
         let summary = self.summary();
         let age = summary.backlog_age();
-        // Late timers and a late start of the workers count as a delay, unless a job is lost or repeated.
-        let is_late = end.lateness.max(age) >= NOTABLE_LATENESS
+        // A late start of the workers counts as a delay, unless a job is lost or repeated.
+        let is_late = age >= NOTABLE_LATENESS
             && wait_micros.is_none()
             && !property.is_stated_as(ONLY_A_FAULT_REPEATS);
         Box::new(Finding {
@@ -403,6 +533,10 @@ impl Judge {
             stall: None,
             needs_fault: false,
             excused_jobs: self.run.excused_jobs,
+            repeated_job: None,
+            is_within_delay: self.is_within_delay(end.lateness),
+            is_tolerable_delay: false,
+            witness_steps: None,
         })
     }
 }

@@ -49,8 +49,6 @@ pub(crate) struct Tally {
     pub(crate) unexplained_repetition: Option<(u32, Vec<Plan>)>,
     /// Whether a job was repeated after late timers, and not when they fired on time.
     pub(crate) has_late_repetition: bool,
-    /// Whether an episode has had a [late recovery](Record::LateRecovery).
-    pub(crate) has_late_recovery: bool,
     /// The names of the end conditions that were not satisfied at some time in an episode.
     pub(crate) unmet: BTreeSet<String>,
     /// The events of the current run that show work on a job.
@@ -106,11 +104,8 @@ impl Tally {
         self.episode = EpisodeTally::default();
     }
 
-    /// Records in the row of the latest fault that `job` was handled again at the time `now`.
-    pub(super) fn add_repetition(&mut self, job: u32, now: i64, summary: &Summary) {
-        let Some(injected) = summary.faults.last() else {
-            return;
-        };
+    /// Keeps the run for a control if a fault has excused the repetition of `job` at the time `now`, but has not met that job.
+    pub(super) fn note_excuse(&mut self, job: u32, now: i64, summary: &Summary) {
         if self.unexplained_repetition.is_none() && !summary.progress.has_met_fault(job) {
             let mut plans = summary.plans.clone();
             if let Some(last) = plans.last_mut() {
@@ -118,6 +113,13 @@ impl Tally {
             }
             self.unexplained_repetition = Some((summary.number, plans));
         }
+    }
+
+    /// Records in the row of the latest fault that `job` was handled again at the time `now`.
+    pub(super) fn add_repetition(&mut self, job: u32, now: i64, summary: &Summary) {
+        let Some(injected) = summary.faults.last() else {
+            return;
+        };
         // The job of an earlier episode may have been repeated because of an earlier pause. With a late
         // start, the time only shows when the other worker was started.
         let is_due_to_delay = injected.fault.is_delay()
@@ -189,7 +191,6 @@ impl Tally {
                 self.counts.overlaps += u64::from(*has_rival);
                 self.evidence.note_commit();
             }
-            Record::LateRecovery => self.has_late_recovery = true,
             Record::Counted(name) => drop(self.counts.counted.insert(name.clone())),
             Record::Event {
                 worker,
@@ -217,7 +218,7 @@ impl Tally {
             _ => {}
         }
         self.counts.events += self.evidence.events();
-        self.counts.events -= earlier_events;
+        self.counts.events = self.counts.events.saturating_sub(earlier_events);
     }
 
     /// Keeps a place for later faults, if the episode has none.

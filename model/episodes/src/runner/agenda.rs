@@ -2,7 +2,7 @@
 
 use crate::history::Summary;
 use crate::plan::{Action, Plan, Rule, Trigger};
-use crate::time::{HOUR, SECOND};
+use crate::time::{HOUR, SECOND, SETTLING};
 
 /// The time after which a worker that has ended, or a producer that has failed, starts again, as
 /// under a process manager.
@@ -97,6 +97,10 @@ impl Agenda {
             Trigger::WithPreviousJob => Some(episode.last_arrival),
             Trigger::AfterPreviousJob(micros) => Some(episode.last_arrival + micros),
             Trigger::DuringStatement(_) => Some(episode.last_arrival + STATEMENT_PATIENCE),
+            // A worker that a fault has struck may never poll again.
+            Trigger::Poll { .. } if summary.plan().fault().is_none() => {
+                Some(episode.since + SETTLING)
+            }
             Trigger::Poll { .. } => Some(episode.since + POLL_PATIENCE),
             Trigger::JobsAdded => has_added_jobs.then_some(episode.last_arrival),
             Trigger::JobWaiting(micros) => {

@@ -26,7 +26,7 @@ use rowlock_testbed::{Command, StepKind};
 /// attempts to connect.
 const PUNCTUAL_STEPS: usize = 1_000;
 
-/// The number of steps after which an outage ends early, not counting those for which timers must
+/// The number of steps after which the outage of an ordinary episode ends early, not counting those for which timers must
 /// fire on time. If timers may not be late, an hour of retries would use up the budget.
 const OUTAGE_STEPS_MAX: usize = 400;
 
@@ -117,12 +117,16 @@ impl Episode<'_> {
         let start = self.steps();
         let is_idle = matches!(trigger, Trigger::Idle { .. });
         let punctual_steps = usize::from(is_idle) * PUNCTUAL_STEPS;
-        let steps = punctual_steps + OUTAGE_STEPS_MAX;
+        let steps = if self.plan.is_exact() {
+            u32::MAX as usize
+        } else {
+            punctual_steps + OUTAGE_STEPS_MAX
+        };
         let stage = |disruption, micros: i64, steps: usize| Stage {
             disruption,
             time: since + micros,
             step: start + steps,
-            spent: work::spent() + (steps * OUTAGE_WORK_FACTOR) as u64,
+            spent: work::done() + (steps * OUTAGE_WORK_FACTOR) as u64,
         };
         let mut stages = vec![stage(Disruption::ServerIsReady, length, steps)];
         if self.testbed.dialect() == Dialect::Postgres {
@@ -205,7 +209,7 @@ impl Episode<'_> {
             return Ok(false);
         };
         let Some(stage) = outage.stages.pop_if(|stage| {
-            stage.time <= now || stage.step <= steps || stage.spent <= work::spent()
+            stage.time <= now || stage.step <= steps || stage.spent <= work::done()
         }) else {
             return Ok(false);
         };

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::ops::Range;
 
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, ProcessId};
 use rowlock_model::work;
 
+use super::account::{Account, Cost};
 use super::state::{Episode, Stop, Target};
 use crate::history::{Ending, Record};
-use crate::pace::{Next, Situation, StepKey, Turn};
+use crate::pace::{Next, Situation};
 use crate::plan::{Order, PlaceKind, Trigger};
-use rowlock_testbed::{Abort, Error, StepKind};
+use rowlock_testbed::StepKind;
 
 /// The number of consecutive steps after which the clock advances although the workers have not
 /// slept. Some workers poll without ever sleeping, and time would otherwise never pass. The first
@@ -29,47 +29,14 @@ struct Round {
     steps: usize,
     /// The processes that have taken a step.
     have_acted: BTreeSet<usize>,
-    /// The steps that wait for others, each with its turn.
-    yielding: Vec<(Choice, Turn)>,
-}
-
-impl Round {
-    fn turn_of(&self, choice: Choice) -> Turn {
-        let found = self.yielding.iter().find(|(other, _)| *other == choice);
-        found.map_or(Turn::First, |(_, turn)| *turn)
-    }
-}
-
-/// The steps of the budget that count toward the [limit](crate::plan::Plan::cost_max) of an episode.
-#[derive(Default)]
-struct Cost {
-    steps: u64,
-    /// The count of [spent steps](work::spent) at the last update, if the steps since then count.
-    since: Option<u64>,
-}
-
-impl Cost {
-    /// Adds the steps since the last update. `is_counting` says whether those until the next one count.
-    fn update(&mut self, is_counting: bool) {
-        self.steps += self.since.map_or(0, |since| work::spent() - since);
-        self.since = is_counting.then(work::spent);
-    }
-}
-
-/// The counts of [spent steps](work::spent) beyond the budget at which an episode still continues.
-pub(super) struct Grace {
-    /// The counts for an episode that [awaits a job](Episode::awaits_job).
-    pub(super) for_job: Range<u64>,
-    /// The counts for the horizon that decides whether that job is lost.
-    pub(super) for_horizon: Range<u64>,
-    /// Whether the whole series ends where that horizon would begin.
-    pub(super) stops_at_suspect: bool,
+    /// The steps that wait until no other is enabled.
+    yielding: Vec<Choice>,
 }
 
 impl Episode<'_> {
     /// Runs the episode, and returns why it has ended. It takes at most `steps_max` steps, besides those with
     /// [exact timers](crate::pace::Pace::exact_steps).
-    pub(super) fn run(mut self, steps_max: usize, grace: &Grace) -> Result<Infallible, Stop> {
+    pub(super) fn run(mut self, steps_max: usize, account: &Account) -> Result<Infallible, Stop> {
         let first = self.steps();
         let mut cost = Cost::default();
         self.record(Record::Began(Box::new(self.plan.clone())));
@@ -94,14 +61,8 @@ impl Episode<'_> {
             if let Some(worker) = self.summary().episode.first_handler {
                 self.fire_all(Trigger::JobHandled, Some(Target::waiting(worker)))?;
             }
-            if grace.stops_at_suspect && self.run.pace.suspect().is_some() {
-                let reason = "a job may have been lost".to_owned();
-                return Err(Abort::Error(Error::Interrupted(reason)).into());
-            }
             let awaits_job = self.awaits_job();
-            if work::is_exhausted() {
-                self.check_grace(awaits_job, grace)?;
-            }
+            self.pay(account, awaits_job)?;
             cost.update(!awaits_job && !self.summary().own_faults().is_empty());
             if self.plan.cost_max.is_some_and(|limit| cost.steps > limit) {
                 break;
@@ -126,34 +87,16 @@ impl Episode<'_> {
             match self.sampler.pick(&candidates) {
                 Some(choice) if round.steps < patience => {
                     // Workers that never sleep would keep a yielding step waiting forever.
-                    let may_yield = !self.run.is_busy && round.turn_of(choice) == Turn::First;
+                    let may_yield = !self.run.is_busy && !round.yielding.contains(&choice);
                     if may_yield && self.repeats_job_without_fault(choice) {
                         repetition = Some((choice, self.summary().commits.len()));
-                        round.yielding.push((choice, Turn::Last));
+                        round.yielding.push(choice);
                         continue;
                     }
-                    let site = self.site_of_recovery(choice);
-                    let kind = site.and_then(|_| self.place_kind(choice, false));
-                    // A statement whose effect is unknown may be a new write, unless it has been writing all along.
-                    let assumed = site.map(|site| (site, kind.unwrap_or(PlaceKind::Write)));
-                    let turn = assumed.map_or(Turn::First, |step| {
-                        self.run.pace.turn(step, self.is_step_of_owner(choice))
-                    });
-                    if may_yield && turn > Turn::First {
-                        round.yielding.push((choice, turn));
-                        continue;
-                    }
-                    if let Some(step) = site.zip(kind) {
-                        self.note_step_of_recovery(step);
-                    }
-                    round.yielding.retain(|(other, _)| *other != choice);
+                    round.yielding.retain(|other| *other != choice);
                     round.steps += 1;
                     round.have_acted.extend(self.testbed.process_of(choice));
-                    self.effects.kind = None;
                     self.take(choice)?;
-                    if let Some(step) = site.zip(self.effects.kind).filter(|_| kind.is_none()) {
-                        self.note_step_of_recovery(step);
-                    }
                 }
                 next => {
                     round = Round::default();
@@ -165,27 +108,6 @@ impl Episode<'_> {
             }
         }
         Err(Stop::End(Ending::TooLong))
-    }
-
-    /// Ends the episode, whose budget is spent, unless `grace` lets it continue.
-    fn check_grace(&mut self, awaits_job: bool, grace: &Grace) -> Result<(), Stop> {
-        let suspect = self.run.pace.suspect();
-        let spent = work::spent();
-        if (awaits_job && grace.for_job.contains(&spent))
-            || (suspect.is_some() && grace.for_horizon.contains(&spent))
-        {
-            return Ok(());
-        }
-        let ending = suspect.cloned().map_or(Ending::OutOfBudget, Ending::Lost);
-        self.end_horizon();
-        Err(Stop::End(ending))
-    }
-
-    /// Records how far the workers have run through the current horizon, if there is one.
-    fn end_horizon(&mut self) {
-        if let Some(horizon) = self.run.pace.horizon() {
-            self.record(Record::Horizon(horizon));
-        }
     }
 
     /// Returns whether a job is unfinished, although nothing keeps the workers from taking it. The rest of the
@@ -228,15 +150,16 @@ impl Episode<'_> {
             !process
                 .is_some_and(|at| round.have_acted.contains(&at) && self.testbed.is_catching_up(at))
         });
-        let earliest = enabled.iter().map(|choice| round.turn_of(*choice)).min();
-        enabled.retain(|choice| Some(round.turn_of(*choice)) == earliest);
+        if enabled.iter().any(|it| !round.yielding.contains(it)) {
+            enabled.retain(|it| !round.yielding.contains(it));
+        }
         let is_free = |choice: &Choice| self.testbed.process_of(*choice) != self.held;
         if self.held.is_some() && enabled.iter().any(is_free) {
             enabled.retain(is_free);
         } else {
             self.held = None;
         }
-        let favored = self.favored;
+        let favored = self.favored.or(self.preferred);
         let is_favored = |choice: &Choice| self.testbed.process_of(*choice) == favored;
         if favored.is_some() && enabled.iter().any(is_favored) {
             enabled.retain(is_favored);
@@ -259,36 +182,6 @@ impl Episode<'_> {
                 .kind_of(choice)
                 .effect_text()
                 .is_some_and(|line| self.summary().handled.contains(line))
-    }
-
-    /// Returns the digest of the step `choice`, if it is a statement or an event, and a job is waiting to be
-    /// recovered after a fault.
-    fn site_of_recovery(&self, choice: Choice) -> Option<u64> {
-        let awaits_recovery = self.run.pace.awaits_recovery(self.summary());
-        awaits_recovery.then(|| self.site(choice))?
-    }
-
-    /// Returns whether the step `choice` belongs to a worker that was the last to change an unfinished job.
-    fn is_step_of_owner(&self, choice: Choice) -> bool {
-        let worker = self.testbed.process_of(choice);
-        let mut owners = self.summary().progress.owners();
-        owners.any(|owner| Some(owner) == worker)
-    }
-
-    /// Records that a [step of a recovery](Self::site_of_recovery) is taken. [Yielding](crate::pace::Pace::turn)
-    /// is not enough if a worker has to catch up on missed polls, so a new write then counts as doubtful.
-    fn note_step_of_recovery(&mut self, step: StepKey) {
-        let pace = &mut self.run.pace;
-        let may_overtake = pace.note_step_of_recovery(step, self.judge.summary());
-        let mut workers = self.judge.roster().indexes();
-        let is_doubtful =
-            may_overtake && (self.run.is_busy || workers.any(|at| self.testbed.is_catching_up(at)));
-        drop(workers);
-        if is_doubtful {
-            self.record(Record::DoubtfulRecovery);
-        } else if may_overtake {
-            self.record(Record::LateRecovery);
-        }
     }
 
     /// Executes an enabled step, and fires the rules that wait for it.
@@ -372,7 +265,6 @@ impl Episode<'_> {
     fn wait(&mut self, is_busy: bool) -> Result<(), Stop> {
         let now = self.now();
         self.run.is_ready = true;
-        self.run.pace.note_wait(self.judge.summary());
         if self.fire_while_waiting(now)? {
             return Ok(());
         }
@@ -385,7 +277,12 @@ impl Episode<'_> {
             let (due, connection) = self.testbed.server_timer(limit, is_ignored)?;
             Some((due, site_of(connection)))
         };
-        match self.run.pace.next(self.judge, &situation, server_timer) {
+        let was_in_horizon = self.run.pace.horizon().is_some();
+        let next = self.run.pace.next(self.judge, &situation, server_timer);
+        if was_in_horizon && (self.run.pace.horizon().is_none() || matches!(next, Next::End(_))) {
+            self.end_horizon();
+        }
+        match next {
             Next::Wait { until, late } => {
                 self.record(Record::Waited { late });
                 // Round numbers are easier to read.
@@ -395,13 +292,15 @@ impl Episode<'_> {
                     .next_multiple_of(TIME_GRID as u64);
                 self.apply(Choice::Advance(by as i64))
             }
-            Next::End(ending) => {
-                self.end_horizon();
-                match ending {
-                    Ending::Lost(lost) => self.fire_at_loss(lost),
-                    ending => Err(Stop::End(ending)),
-                }
-            }
+            Next::End(Ending::Lost(lost)) => self.fire_at_loss(lost),
+            Next::End(ending) => Err(Stop::End(ending)),
+        }
+    }
+
+    /// Records how far the workers have run through the latest horizon. That of an overdue job stays on record.
+    pub(super) fn end_horizon(&mut self) {
+        if self.summary().episode.overdue.is_none() {
+            self.record(Record::Horizon(self.run.pace.latest_horizon()));
         }
     }
 
@@ -418,7 +317,7 @@ impl Episode<'_> {
         Situation {
             now,
             steps: self.steps(),
-            spent: work::spent(),
+            spent: work::done(),
             timers: Vec::from_iter(timers.filter(|(process, _)| !self.is_paused(*process))),
             is_busy,
             scheduled: scheduled.into_iter().flatten().min(),

@@ -2,7 +2,7 @@
 //! not know why the plan was made or which database the workers use, and it judges nothing.
 //!
 //! * `state` has what the other parts share, and `agenda` has the rules that have not fired yet.
-//! * `episode` picks the steps of an episode, and lets time pass between them.
+//! * `episode` picks the steps of an episode, and lets time pass between them. `account` pays for those steps.
 //! * `rules` fires the rules of the plan.
 //! * `faults` injects a fault, and `disruption` carries out the stages of an outage or a shutdown.
 //! * `victims` chooses the victim of a deadlock on MySQL and MariaDB.
@@ -11,6 +11,7 @@
 //! * `statements` collects the SQL that the workers send.
 //! * `trail` notes the places of the steps of a replay.
 
+mod account;
 mod agenda;
 mod disruption;
 mod episode;
@@ -29,7 +30,7 @@ use std::collections::BTreeSet;
 use rowlock_model::schedule::Choice;
 use rowlock_model::work;
 
-use self::episode::Grace;
+pub(crate) use self::account::Account;
 pub(crate) use self::state::Trail;
 use self::state::{Episode, Run, Stop, entry};
 use self::statements::Statements;
@@ -50,32 +51,23 @@ pub(crate) struct Runner<'a> {
     pub(crate) steps_max: usize,
     /// In a replay, the [added statements](Trail::added_sites) of the next runs, each of which then leaves a trail.
     pub(crate) added_sites: Option<BTreeSet<u64>>,
-    grace: Grace,
+    pub(crate) account: Account,
     run: Run,
 }
 
 impl<'a> Runner<'a> {
-    /// The episodes may use the steps of the thread's current allowance, and [`grace_steps`](crate::Series::grace_steps)
-    /// or [`horizon_steps`](crate::Series::horizon_steps) more. Those of a [tentative](crate::Series::is_tentative) series
-    /// do not wait for a job that may be lost.
+    /// The episodes may use the steps of the thread's current allowance, and those of the `account`.
     pub(crate) fn new(
         testbed: &'a mut dyn Testbed,
         steps_max: usize,
-        grace_steps: u64,
-        horizon_steps: u64,
-        is_tentative: bool,
+        account: Account,
     ) -> Runner<'a> {
-        let end = work::spent().saturating_add(work::left());
         Runner {
             testbed,
             statements: Statements::default(),
             steps_max,
             added_sites: None,
-            grace: Grace {
-                for_job: end..end.saturating_add(grace_steps),
-                for_horizon: end..end.saturating_add(horizon_steps),
-                stops_at_suspect: is_tentative,
-            },
+            account,
             run: Run::default(),
         }
     }
@@ -103,7 +95,8 @@ impl<'a> Runner<'a> {
     pub(crate) fn run_episode(&mut self, plan: &Plan, judge: &mut Judge) -> Result<(), Error> {
         let lasting = (&mut self.run, &mut self.statements);
         let Err(stop) =
-            Episode::new(self.testbed, lasting, judge, plan).run(self.steps_max, &self.grace);
+            Episode::new(self.testbed, lasting, judge, plan).run(self.steps_max, &self.account);
+        work::draw_on_reserve(false);
         self.end(stop, judge)
     }
 

@@ -99,6 +99,7 @@ impl Episode<'_> {
         let at_poll = self.take_rule(|episode, rule| {
             rule.trigger == Trigger::Poll { site }
                 && episode.run.is_ready
+                && episode.preferred.is_none_or(|it| it == worker)
                 && episode.can_perform(rule, target)
         });
         if at_poll.is_some() {
@@ -219,6 +220,9 @@ impl Episode<'_> {
                 return Ok(self.run.starts.len() > scheduled);
             }
             Action::Hold => self.held = target.map(|target| target.worker),
+            Action::PreferStruck => {
+                self.preferred = self.summary().faults.last().map(|it| it.worker);
+            }
             // The history says which workers are suspended.
             Action::Suspend(_) => {}
             Action::Crash(workers) => {

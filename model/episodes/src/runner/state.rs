@@ -158,7 +158,7 @@ pub(super) struct Stage {
     pub(super) disruption: Disruption,
     pub(super) time: i64,
     pub(super) step: usize,
-    /// A value of [`work::spent`](rowlock_model::work::spent).
+    /// A value of [`work::done`](rowlock_model::work::done).
     pub(super) spent: u64,
 }
 
@@ -194,6 +194,8 @@ pub(super) struct Episode<'a> {
     pub(super) has_finished_jobs: bool,
     /// The process that runs alone until it has to wait.
     pub(super) favored: Option<usize>,
+    /// The worker that is [preferred](crate::plan::Action::PreferStruck).
+    pub(super) preferred: Option<usize>,
     /// The worker that is [held](crate::plan::Action::Hold).
     pub(super) held: Option<usize>,
     pub(super) sampler: Sampler,
@@ -231,6 +233,7 @@ impl<'a> Episode<'a> {
             last_statements: BTreeMap::new(),
             has_finished_jobs: false,
             favored: None,
+            preferred: None,
             held: None,
             sampler: Sampler::new(plan.seed, 0),
             effects: Effects::default(),

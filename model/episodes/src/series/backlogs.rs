@@ -3,100 +3,164 @@
 use rowlock_model::work::{self, Allowance};
 
 use super::state::{Halt, SeriesRun};
+use super::trials::{Start, Trial};
 use crate::catalog::backlog::{Backlog, BacklogFacts, gap_note, test_further_backlogs};
 use crate::catalog::generator::Load;
+use crate::catalog::rare_statements::Routine;
 use crate::judge::{Judgment, Unknown};
-use crate::time::SHORT_SETTLING;
-
-/// The backlogs after the first may use the steps that the check had left when the series was planned, divided by this number.
-const BUDGET_DIVISOR: u64 = 10;
+use crate::plan::Plan;
+use crate::time::{BRIEF, SHORT_SETTLING};
 
 impl SeriesRun<'_> {
-    /// Runs the episodes with a backlog. The first of them may take as many steps as the series has.
+    /// Runs the episodes with a backlog. The row without a fault needs them, so the reserve pays for them.
     ///
     /// # Errors
     /// Returns the failure of an episode with a backlog, or the reason why the check cannot go on.
     pub(super) fn test_backlogs(&mut self) -> Result<(), Halt> {
-        let steps = self.series.steps;
-        let Some(first) = self.run_backlog(Backlog::First, steps, SHORT_SETTLING)? else {
+        self.with_reserve(true, Self::run_backlogs)
+    }
+
+    fn run_backlogs(&mut self) -> Result<(), Halt> {
+        let Some(habits) = self.profile.habits.get() else {
+            return self
+                .run_backlog(Backlog::First, SHORT_SETTLING, true)
+                .map(drop);
+        };
+        let old = self.run_backlog(Backlog::First, SHORT_SETTLING, true)?;
+        let are_old = old.is_some();
+        self.profile.accepts_old_jobs.set(are_old);
+        // Workers that leave old jobs alone must still be tested with a full batch.
+        let first = match old {
+            None if self.trials.runner.account.reserve_left() > 0 => {
+                self.run_backlog(Backlog::First, SHORT_SETTLING, false)?
+            }
+            first => first,
+        };
+        let Some(first) = first else {
             return Ok(());
         };
-        self.profile.accepts_old_jobs.set(true);
-        let end = work::spent().saturating_add(steps.max(self.series.budget_left / BUDGET_DIVISOR));
         // A rival that has taken over one of the last jobs reports the job only when its handler ends.
         // A handler takes no longer than the whole first backlog did, but late timers can double that time.
         let settling = SHORT_SETTLING.max(2 * first.micros());
-        let path = self.profile.habits.get().map(|habits| &habits.path);
-        let claim_may_expire = path.is_some_and(|path| path.has_stored_claim && path.takes_time);
-        let mut run =
-            |backlog| self.run_backlog(backlog, end.saturating_sub(work::spent()), settling);
+        let path = &habits.path;
+        let claim_may_expire = path.has_stored_claim && path.micros > 0;
+        let mut is_complete = true;
+        let mut run = |backlog| {
+            let facts = self.run_backlog(backlog, settling, are_old)?;
+            is_complete &= facts.is_some();
+            Ok::<_, Halt>(facts)
+        };
         let notes = test_further_backlogs(&first, claim_may_expire, &mut run)?;
         self.gaps.notes.extend(notes);
+        let jobs = self
+            .profile
+            .load
+            .get()
+            .map_or(1 + usize::from(path.takes_several), |load| load.jobs);
+        if is_complete && claim_may_expire && path.micros * jobs as i64 > BRIEF {
+            is_complete = self.test_rare_statements(jobs, 2 * path.micros, &habits.polls)?;
+        }
+        self.profile.has_full_batch.set(is_complete);
         Ok(())
     }
 
-    /// Notes that the budget has ended the series before its first backlog.
-    pub(super) fn note_missing_backlogs(&mut self) {
-        let age = self.catalog.backlog(Backlog::First, 0).advance();
-        let note = gap_note(Backlog::First, &Unknown::OutOfBudget, age);
-        self.gaps.notes.push(note);
+    /// Lets a batch of this many `jobs` end just after each [rare statement](crate::catalog::rare_statements). A rival has
+    /// `settling` microseconds to finish a job that it has taken over. Returns whether all runs could be judged.
+    fn test_rare_statements(
+        &mut self,
+        jobs: usize,
+        settling: i64,
+        polls: &[u64],
+    ) -> Result<bool, Halt> {
+        let judgment = self
+            .trials
+            .run(Trial::uncounted(vec![self.catalog.idle()], Start::Next))?;
+        let judge = &self.trials.judge;
+        let routine = Routine::of(judge.history().entries(), polls, judge.horizon());
+        if self.judge_backlog(judgment)?.is_some() {
+            return Ok(false);
+        }
+        if routine.period == 0 {
+            return Ok(true);
+        }
+        let plan = self
+            .catalog
+            .timed_batch(jobs, 0, routine.period + SHORT_SETTLING);
+        if self.play_backlog(plan, Start::Next)?.is_some() {
+            return Ok(false);
+        }
+        let start = Start::SameAs(self.trials.judge.summary().number);
+        for arrival in routine.arrivals(self.trials.judge.history().entries()) {
+            let plan =
+                self.catalog
+                    .timed_batch(jobs, arrival, settling + routine.poll + SHORT_SETTLING);
+            if self.play_backlog(plan, start)?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
-    /// Starts again from the setup, and runs an episode with `backlog` for at most `steps`
-    /// steps. The workers keep running for `settling` microseconds after the last job. If the episode
-    /// cannot be judged, this returns `None`, and leaves a note with the reason.
-    pub(super) fn run_backlog(
+    /// Runs a backlog of this many `jobs` that the generator has drawn, for at most `steps` steps.
+    pub(super) fn run_drawn_backlog(&mut self, jobs: usize, steps: u64) -> Result<(), Halt> {
+        let _allowance = Allowance::part(steps);
+        self.run_backlog(Backlog::Drawn(jobs), SHORT_SETTLING, true)
+            .map(drop)
+    }
+
+    /// Starts again from the setup, and runs the episode with `backlog`. See [`Catalog::backlog`](crate::catalog::Catalog::backlog)
+    /// for the other arguments. If the episode cannot be judged, this returns `None`, and leaves a note with the reason.
+    fn run_backlog(
         &mut self,
         backlog: Backlog,
-        steps: u64,
         settling: i64,
+        are_old: bool,
     ) -> Result<Option<BacklogFacts>, Halt> {
-        let plan = self.catalog.backlog(backlog, settling);
+        let plan = self.catalog.backlog(backlog, settling, are_old);
         let age = plan.advance();
-        let counts_before = self.judge.tally.counts.clone();
-        self.runner.testbed.forget();
-        let start = work::spent();
-        let allowance = Allowance::part(steps);
-        let judgment = self.rerun(&[plan])?;
-        drop(allowance);
-        let needs_control = matches!(judgment, Judgment::NeedsControl(..));
-        let result = self.resolve(judgment);
-        let tally = &mut self.judge.tally;
-        let gap = match result {
-            Ok(()) => None,
-            // A repetition whose cause remains unknown must not pass.
-            Err(Halt::Unknown(reason)) if !(needs_control && reason.is_unfinished()) => {
-                Some(reason)
-            }
-            Err(halt) => {
-                if let Halt::Failed(_) = halt {
-                    tally.count_episode(None);
-                }
-                return Err(halt);
-            }
-        };
-        if let Backlog::Measurement(_) = backlog {
-            // The jobs that the episode leaves unfinished must not look as if they were lost.
-            tally.counts = counts_before;
-        } else if gap.is_none() {
-            tally.count_episode(None);
-        }
-        self.is_open = gap.is_none() && !matches!(backlog, Backlog::Measurement(_));
-        if let Some(reason) = gap {
+        let start = work::done();
+        if let Some(reason) = self.play_backlog(plan, Start::Next)? {
             // A pass does not depend on a drawn backlog, so it matters only if it may have shown a bug.
             if !matches!(backlog, Backlog::Drawn(_)) || matches!(reason, Unknown::Discarded(_)) {
                 self.gaps.notes.push(gap_note(backlog, &reason, age));
             }
             return Ok(None);
         }
-        if let (Backlog::Exact(jobs), None) = (backlog, self.profile.load.get()) {
-            let steps = work::spent() - start;
+        // The sizes grow, and the smaller ones may be those of other rows, such as settings.
+        if let (Backlog::Exact(jobs), _) | (Backlog::Capacity(jobs), None) =
+            (backlog, self.profile.load.get())
+        {
+            let steps = work::done() - start;
             self.profile.load.set(Some(Load { jobs, steps }));
         }
-        let mut facts = BacklogFacts::of(self.judge.history());
+        let mut facts = BacklogFacts::of(self.trials.judge.history());
         if let Some(habits) = self.profile.habits.get() {
             facts.retain_places(&habits.places);
         }
         Ok(Some(facts))
+    }
+
+    /// Runs `plan` from the setup, and counts its episode. Returns the reason if that cannot be judged.
+    fn play_backlog(&mut self, plan: Plan, start: Start) -> Result<Option<Unknown>, Halt> {
+        let is_measurement = plan.ends_run();
+        let judgment = self.trials.run(Trial::new(vec![plan], start))?;
+        let result = self.judge_backlog(judgment);
+        if matches!(result, Ok(None) if !is_measurement) || matches!(result, Err(Halt::Failed(_))) {
+            self.trials.judge.tally.count_episode(None);
+        }
+        result
+    }
+
+    /// Like [`resolve`](Self::resolve), but returns the reason if the episode only leaves a gap.
+    fn judge_backlog(&mut self, judgment: Judgment) -> Result<Option<Unknown>, Halt> {
+        let needs_control = matches!(judgment, Judgment::NeedsControl(..));
+        match self.resolve(judgment) {
+            Ok(()) => Ok(None),
+            // A repetition whose cause remains unknown must not pass.
+            Err(Halt::Unknown(reason)) if !(needs_control && reason.is_unfinished()) => {
+                Ok(Some(reason))
+            }
+            Err(halt) => Err(halt),
+        }
     }
 }

@@ -8,6 +8,7 @@ use rowlock_model::fault::{FaultKind, Repetition};
 use rowlock_model::work::Allowance;
 
 use super::state::{Halt, SeriesRun};
+use super::trials::{Start, Trial};
 use crate::history::{History, Record};
 use crate::plan::{Action, Fault, Plan, Punctuality};
 use crate::time::{SECOND, millis};
@@ -102,7 +103,7 @@ impl SeriesRun<'_> {
     /// # Errors
     /// Returns the failure if a shorter delay violates a property, and any error of the runner.
     pub(super) fn measure_delay(&mut self) -> Result<(), Halt> {
-        let tally = &mut self.judge.tally;
+        let tally = &mut self.trials.judge.tally;
         let mut rows = tally.faults.rows.iter();
         if rows.any(|row| {
             row.repetition
@@ -120,20 +121,18 @@ impl SeriesRun<'_> {
         if !self.has_producer() || self.profile.has_measured_delay.replace(true) {
             return Ok(());
         }
-        // The probes add no coverage, so their episodes must not be counted.
-        let tally = std::mem::take(&mut self.judge.tally);
-        self.judge.tally.handlers.clone_from(&tally.handlers);
         let allowance = Allowance::part(STEPS_MIN.max(self.series.budget_left / BUDGET_DIVISOR));
-        self.runner.testbed.forget();
-        self.is_open = false;
+        self.trials.close();
         let result = bisect(fault.length, |length| self.probe(with_delay(&plan, length)));
         drop(allowance);
-        self.is_open = false;
-        self.judge.tally = tally;
+        self.trials.close();
         if let Err(Halt::Failed(_)) = result {
-            self.judge.tally.count_episode(Some(FaultKind::Delay));
+            self.trials
+                .judge
+                .tally
+                .count_episode(Some(FaultKind::Delay));
         }
-        let row = self.judge.tally.faults.row(Some(FaultKind::Delay));
+        let row = self.trials.judge.tally.faults.row(Some(FaultKind::Delay));
         row.add_repetition(Repetition {
             pause_ms: result?.map(millis),
             example: None,
@@ -143,14 +142,13 @@ impl SeriesRun<'_> {
 
     /// Runs the episode of `plan`, after the earlier probes if that is possible.
     fn probe(&mut self, plan: Plan) -> Result<Probe, Halt> {
-        let judgment = if self.is_open && !plan.begins_run() {
-            self.episode(&plan)?
+        let judgment = if self.trials.is_open() && !plan.begins_run() {
+            self.trials.play(&plan)?
         } else {
-            self.rerun(&[plan])?
+            self.trials.run(Trial::uncounted(vec![plan], Start::Next))?
         };
         // A control would replace the history of the episode.
-        let probe = Probe::of(self.judge.history());
-        self.is_open = true;
+        let probe = Probe::of(self.trials.judge.history());
         match self.resolve(judgment) {
             Ok(()) => Ok(probe),
             Err(Halt::Unknown(_)) => Ok(Probe::Unknown),

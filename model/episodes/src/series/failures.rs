@@ -9,13 +9,13 @@ use rowlock_model::fault::{FailureOutcome, FaultKind, NO_JOB_IS_LOST, RowNote};
 
 use super::saved_episodes::SavedEpisodes;
 use super::state::{Halt, SeriesRun};
+use super::trials::{Start, Trial};
 use crate::catalog::AimedFault;
 use crate::catalog::failure::Retry;
 use crate::catalog::sweep::BATCH_JOBS;
 use crate::history::Strike;
 use crate::judge::{Account, Aftermath, Judgment, Unknown, is_retried, is_shared_failure};
-use crate::plan::{Action, Plan};
-use crate::time::SETTLING;
+use crate::plan::{Action, Plan, Trigger};
 
 /// The findings about a job whose handler has failed.
 struct Examination {
@@ -29,17 +29,18 @@ impl SeriesRun<'_> {
     ///
     /// # Errors
     /// Returns the failure or the reason of the first episode that fails or cannot finish.
-    pub(super) fn play_failures(&mut self, aimed: AimedFault) -> Result<(), Halt> {
+    pub(super) fn play_failures(&mut self, aimed: AimedFault) -> Result<Strike, Halt> {
         let kind = aimed.fault.kind();
-        if !self.play_failure(1, aimed, Retry::Awaited)? {
-            if self.strike == Strike::Impossible && kind == FaultKind::Error {
+        let strike = self.play_failure(1, aimed, Retry::Awaited)?;
+        if strike != Strike::Hit {
+            if strike == Strike::Impossible && kind == FaultKind::Error {
                 self.note_infallible_handler();
             }
-            return Ok(());
+            return Ok(strike);
         }
         let examination = self.examine_failure(kind)?;
         if self.note_doubt(kind, examination.account.doubt) {
-            return Ok(());
+            return Ok(strike);
         }
         let mut outcome = examination.account.outcome;
         if outcome == Some(FailureOutcome::TreatedAsSuccess) && self.series.names_faults {
@@ -47,36 +48,66 @@ impl SeriesRun<'_> {
             outcome = None;
         }
         if outcome.is_none() {
-            self.is_open = false;
-            if !self.play_failure(1, aimed, Retry::Required)? {
-                return Ok(());
+            self.trials.close();
+            let strike = self.play_failure(1, aimed, Retry::Required)?;
+            if strike != Strike::Hit {
+                return Ok(strike);
             }
         }
-        let outcome = outcome.unwrap_or(FailureOutcome::Retried);
-        self.note_outcome(kind, outcome);
-        self.strike = Strike::Hit;
+        let mut outcome = outcome.unwrap_or(FailureOutcome::Retried);
+        let mut strike = Strike::Hit;
         match outcome {
             _ if !examination.takes_later_jobs => {}
             FailureOutcome::TreatedAsSuccess => {}
             FailureOutcome::Retried => {
+                self.note_outcome(kind, outcome);
                 // A second failure could end the loop of the other worker too, and obscure the cause.
                 self.test_workers_alone()?;
-                self.play_failure(BATCH_JOBS, aimed, Retry::Required)?;
+                strike = self.play_failure(BATCH_JOBS, aimed, Retry::Required)?;
             }
             FailureOutcome::Recorded | FailureOutcome::NotRetried => {
-                self.play_batch_without_retry(aimed)?;
-                let entries = self.judge.history().entries();
+                strike = self.play_batch_without_retry(aimed)?;
+                let entries = self.trials.judge.history().entries();
                 self.note_doubt(kind, examination.account.doubt_after(entries));
                 // A later job could have the same key as the failed one, and rightly wait behind it.
-                self.is_open = false;
+                self.trials.close();
+                if self.is_retried_on_time(aimed)? {
+                    outcome = FailureOutcome::Retried;
+                }
             }
         }
-        Ok(())
+        self.note_outcome(kind, outcome);
+        Ok(strike)
+    }
+
+    /// Returns whether a witness retries the job that `aimed` makes fail, although a skipped day has not.
+    fn is_retried_on_time(&mut self, aimed: AimedFault) -> Result<bool, Halt> {
+        let horizon = self.trials.judge.horizon();
+        let plan = self.catalog.failing_handler(1, aimed, Retry::Required);
+        let mut plan = plan.exact(Some(2 * horizon), 0);
+        plan.rules
+            .push(Trigger::JobWaiting(horizon).then(Action::ExemptFailedJob));
+        let judgment = self.trials.run(Trial::new(vec![plan], Start::Next))?;
+        let judge = &self.trials.judge;
+        let is_retried =
+            !judge.summary().faults.is_empty() && is_retried(judge.history().entries());
+        let result = self.resolve(judgment);
+        self.trials.close();
+        match result {
+            Err(Halt::Unknown(_)) => {
+                self.note_unwitnessed(
+                    Some(aimed.fault.kind()),
+                    "a failed job was not retried with late timers",
+                );
+                Ok(false)
+            }
+            result => result.map(|()| is_retried),
+        }
     }
 
     /// Lets the first job of a batch fail, which need not be retried. The other must be handled, but the row is only
     /// unknown if the queue has recorded the failure for both.
-    fn play_batch_without_retry(&mut self, aimed: AimedFault) -> Result<(), Halt> {
+    fn play_batch_without_retry(&mut self, aimed: AimedFault) -> Result<Strike, Halt> {
         match self.play_failure(BATCH_JOBS, aimed, Retry::Optional) {
             Err(Halt::Failed(failure))
                 if failure.finding.property.is_stated_as(NO_JOB_IS_LOST)
@@ -85,41 +116,44 @@ impl SeriesRun<'_> {
             {
                 let text = "a second job was given up together with the failed one; that is correct only \
                             if one call of your handler gets several jobs";
-                let row = self.judge.tally.faults.row(Some(aimed.fault.kind()));
+                let row = self.trials.judge.tally.faults.row(Some(aimed.fault.kind()));
                 row.add_note(RowNote::SharedFailure, text.to_owned());
-                self.strike = Strike::Hit;
-                Ok(())
+                Ok(Strike::Hit)
             }
-            result => result.map(drop),
+            result => result,
         }
     }
 
-    /// Plays one episode with a failing handler. Returns whether the handler has failed, and the episode has passed.
-    fn play_failure(&mut self, jobs: usize, aimed: AimedFault, retry: Retry) -> Result<bool, Halt> {
+    /// Plays one episode with a failing handler.
+    fn play_failure(
+        &mut self,
+        jobs: usize,
+        aimed: AimedFault,
+        retry: Retry,
+    ) -> Result<Strike, Halt> {
         let mut plan = self.catalog.failing_handler(jobs, aimed, retry);
         plan.cost_max = self.series.episode_steps;
-        self.play(plan)?;
-        Ok(self.strike == Strike::Hit)
+        self.play(plan)
     }
 
     /// Examines the failed job of the latest episode, whose fault is of this `kind`. Unless that job was retried,
     /// a run without the failure becomes the current one.
     fn examine_failure(&mut self, kind: FaultKind) -> Result<Examination, Halt> {
-        let summary = self.judge.summary();
+        let summary = self.trials.judge.summary();
         let Some(&(worker, _)) = summary.exempt.last() else {
             return Ok(Examination {
-                account: Account::of_handled(self.judge.history().entries()),
+                account: Account::of_handled(self.trials.judge.history().entries()),
                 takes_later_jobs: true,
             });
         };
         let number = summary.number;
         let mut plans = summary.plans.clone();
-        let aftermath = Aftermath::of(self.judge.history().entries());
+        let aftermath = Aftermath::of(self.trials.judge.history().entries());
         let takes_later_jobs = self.takes_later_job(worker, kind)?;
         // A queue that handles the job as soon as another arrives had meant to retry it, but has set no timer.
-        let summary = self.judge.summary();
+        let summary = self.trials.judge.summary();
         let is_overdue = takes_later_jobs
-            && is_retried(self.judge.history().entries())
+            && is_retried(self.trials.judge.history().entries())
             && !summary.episode.has_planned_crash;
 
         if let Some(last) = plans.last_mut() {
@@ -127,12 +161,9 @@ impl SeriesRun<'_> {
             last.settling.micros = aftermath.comparison_micros();
         }
         // With the same start, the two runs have the same generated names and IDs.
-        self.runner.testbed.forget();
-        self.next_run = number;
-        let judgment = self.rerun(&plans)?;
+        let judgment = self.trials.run(Trial::new(plans, Start::SameAs(number)))?;
         self.resolve(judgment)?;
-        self.is_open = true;
-        let success = Aftermath::of(self.judge.history().entries());
+        let success = Aftermath::of(self.trials.judge.history().entries());
         let account = (!is_overdue).then(|| aftermath.compare(&success));
         Ok(Examination {
             account: account.unwrap_or_default(),
@@ -143,13 +174,12 @@ impl SeriesRun<'_> {
     /// Gives `worker`, whose handler has failed, a solo. Returns whether it has handled the job of that solo, and adds
     /// a note to the row of `kind` if it has not.
     fn takes_later_job(&mut self, worker: usize, kind: FaultKind) -> Result<bool, Halt> {
-        self.is_open = false;
-        match self.run_solo(worker, SETTLING) {
+        match self.run_solo(worker) {
             Ok(()) => return Ok(true),
             Err(Halt::Unknown(Unknown::LostAlone(_))) => {
                 let text = "later jobs wait behind the failed one, even after a restart; that is correct \
                             only if your queue must keep its jobs in order";
-                let row = self.judge.tally.faults.row(Some(kind));
+                let row = self.trials.judge.tally.faults.row(Some(kind));
                 row.add_note(RowNote::BlockedQueue, text.to_owned());
             }
             Err(Halt::Unknown(Unknown::FailsAlone(_))) => {
@@ -163,17 +193,16 @@ impl SeriesRun<'_> {
     /// Makes the row of `kind` unknown and ends the run, if there is a `doubt`. Returns whether there is one.
     fn note_doubt(&mut self, kind: FaultKind, doubt: Option<&str>) -> bool {
         if let Some(text) = doubt {
-            let row = self.judge.tally.faults.row(Some(kind));
+            let row = self.trials.judge.tally.faults.row(Some(kind));
             row.add_note(RowNote::IgnoredFailure, text.to_owned());
-            self.strike = Strike::Hit;
-            self.is_open = false;
+            self.trials.close();
         }
         doubt.is_some()
     }
 
     fn note_outcome(&mut self, kind: FaultKind, outcome: FailureOutcome) {
         let is_named = self.series.names_faults;
-        let row = self.judge.tally.faults.row(Some(kind));
+        let row = self.trials.judge.tally.faults.row(Some(kind));
         let cause = if kind == FaultKind::Error {
             row.failure = Some(outcome);
             "had failed"
@@ -210,7 +239,7 @@ impl SeriesRun<'_> {
             RowNote::InfallibleHandler
         };
         let text = "Rowlock cannot make this event fail; write it as one line, or with `try_report` in Rust";
-        let row = self.judge.tally.faults.row(Some(FaultKind::Error));
+        let row = self.trials.judge.tally.faults.row(Some(FaultKind::Error));
         row.add_note(subject, text.to_owned());
     }
 
@@ -234,9 +263,6 @@ impl SeriesRun<'_> {
                 self.examine_failure(fault.kind())?.account.outcome,
                 Some(FailureOutcome::Recorded | FailureOutcome::NotRetried)
             );
-        if !is_accounted {
-            self.runner.testbed.forget();
-        }
         Ok(is_accounted)
     }
 }

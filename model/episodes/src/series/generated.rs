@@ -4,11 +4,10 @@
 use rowlock_model::work;
 
 use super::state::{Extent, Halt, Series, SeriesRun};
-use crate::catalog::backlog::Backlog;
 use crate::catalog::generator::{GeneratedRun, Start, Workload};
 use crate::catalog::random::Progress;
 use crate::history::Strike;
-use crate::time::{FINAL_SETTLING, SHORT_SETTLING};
+use crate::time::FINAL_SETTLING;
 
 /// The number of [steps](work) that the long wait at the end of a series may use even if that is more
 /// than half of the steps of the series.
@@ -73,7 +72,7 @@ impl SeriesRun<'_> {
                 let jobs = self
                     .catalog
                     .draw_jobs(run.parameters.burst, steps, workload);
-                self.run_backlog(Backlog::Drawn(jobs), run.steps, SHORT_SETTLING)?;
+                self.run_drawn_backlog(jobs, run.steps)?;
             }
         }
         let mut hits = 0;
@@ -87,10 +86,9 @@ impl SeriesRun<'_> {
                 episodes,
                 steps_left,
             };
-            let places = self.judge.tally.places.all();
+            let places = self.trials.judge.tally.places.all();
             let plan = self.catalog.generated(run, progress, workload, places);
-            self.play(plan)?;
-            hits += u32::from(self.strike == Strike::Hit);
+            hits += u32::from(self.play(plan)? == Strike::Hit);
         }
         Ok(run.has_met_fault(hits))
     }
@@ -100,7 +98,10 @@ impl SeriesRun<'_> {
     pub(super) fn test_liveness(&mut self, is_long: bool) -> Result<(), Halt> {
         if is_long && self.has_producer() {
             self.play_longest()?;
-        } else if self.has_producer() && self.is_open && !self.judge.exceeds_bounds() {
+        } else if self.has_producer()
+            && self.trials.is_open()
+            && !self.trials.judge.exceeds_bounds()
+        {
             let plan = self.catalog.orderly(1);
             self.play(plan)?;
         }
@@ -115,7 +116,7 @@ impl SeriesRun<'_> {
         // A whole day of a busy worker would leave no steps for the later series.
         let is_first = series.is_sweep() && series.fault.is_none();
         plan.settling.steps_max = (!is_first).then(|| self.longest_steps_max());
-        self.play(plan)
+        self.play(plan).map(drop)
     }
 
     /// Returns the number of steps after which the wait of the [longest episode](Self::play_longest) is cut short.

@@ -13,8 +13,7 @@ use crate::catalog::generator::{Burst, Generator, Load, Workload, batch_strikes}
 use crate::catalog::job_path::JobPath;
 use crate::catalog::recovery::Recoveries;
 use crate::catalog::sweep::Sweep;
-use crate::history::{Horizon, JobState};
-use crate::judge::Places;
+use crate::judge::{Places, Witnessed};
 use crate::plan::Order;
 use crate::time::SECOND;
 
@@ -41,8 +40,8 @@ pub(super) struct Habits {
 /// The findings of the earlier [series](super::Series) of a check. To repeat a later series, run
 /// the first series before it.
 ///
-/// Series with different kinds of faults do not depend on each other, unless one [completes a
-/// horizon](Self::has_new_horizon). Each can work on a copy of the profile, which the original then [adopts](Self::adopt).
+/// Series with different kinds of faults do not depend on each other, unless one [has
+/// news](Self::has_news_for_others). Each can work on a copy of the profile, which the original then [adopts](Self::adopt).
 #[derive(Clone, Debug, Default)]
 pub struct WorkerProfile {
     /// Finding these takes many steps, so only the first series does that.
@@ -57,6 +56,8 @@ pub struct WorkerProfile {
     pub(super) accepts_old_jobs: Cell<bool>,
     /// See [`Workload::load`].
     pub(super) load: Cell<Option<Load>>,
+    /// Whether the workers have had a full batch without a fault, or are known to take none.
+    pub(super) has_full_batch: Cell<bool>,
     /// Whether the workers have had a [hold](crate::catalog::Catalog::hold) at each place of the path.
     pub(super) has_holds: Cell<bool>,
     /// Whether a series has measured, or has tried to measure, the delay that repeats a job.
@@ -65,10 +66,14 @@ pub struct WorkerProfile {
     pub(super) examples: RefCell<Examples>,
     /// The shortest time for which the workers of a series have run after its last job, in microseconds.
     idle_micros: Cell<Option<i64>>,
-    /// The states in which a job has waited through a whole horizon.
-    dormant_states: RefCell<BTreeSet<JobState>>,
-    /// See [`missing_horizon_steps`](Self::missing_horizon_steps).
-    missing_horizon_steps: Cell<Option<u64>>,
+    /// What the runs with exact timers have shown.
+    pub(crate) witnessed: RefCell<Witnessed>,
+    /// Whether late timers have caused a finding. They would do so again, so later episodes have them on time for longer.
+    pub(super) is_wary: Cell<bool>,
+    /// See [`has_late_violation`](Self::has_late_violation).
+    pub(super) has_late_violation: Cell<bool>,
+    /// See [`missing_reserve`](Self::missing_reserve).
+    missing_reserve: Cell<Option<u64>>,
     /// See [`take_transcript`](Self::take_transcript).
     pub(crate) transcript: RefCell<Option<String>>,
 }
@@ -127,44 +132,43 @@ impl WorkerProfile {
         self.generator.get_mut().merge(copy.generator.into_inner());
         *self.accepts_old_jobs.get_mut() |= copy.accepts_old_jobs.get();
         self.load.set(self.load.get().or(copy.load.get()));
+        *self.has_full_batch.get_mut() |= copy.has_full_batch.get();
         *self.has_holds.get_mut() |= copy.has_holds.get();
         *self.has_measured_delay.get_mut() |= copy.has_measured_delay.get();
         self.examples.get_mut().add(copy.examples.into_inner());
         self.habits = copy.habits;
-        self.dormant_states
-            .get_mut()
-            .extend(copy.dormant_states.into_inner());
-        let missing = self.missing_horizon_steps.get_mut();
-        *missing = copy.missing_horizon_steps.get().max(*missing);
+        self.witnessed.get_mut().merge(copy.witnessed.into_inner());
+        *self.is_wary.get_mut() |= copy.is_wary.get();
+        *self.has_late_violation.get_mut() |= copy.has_late_violation.get();
+        let missing = self.missing_reserve.get_mut();
+        *missing = copy.missing_reserve.get().max(*missing);
     }
 
-    /// Returns whether the series of `copy` has let a job wait for ten minutes with exact timers, in a state for
-    /// which that had not been done before. Later series then save those steps for a job in the same state.
-    pub fn has_new_horizon(&self, copy: &WorkerProfile) -> bool {
-        let known = self.dormant_states.borrow();
-        !copy.dormant_states.borrow().is_subset(&known)
+    /// Returns whether the series of `copy` has found out something that changes the runs of other kinds of faults. For
+    /// example, they need not let a job wait for an hour with exact timers in a state for which that has been done.
+    pub fn has_news_for_others(&self, copy: &WorkerProfile) -> bool {
+        self.witnessed
+            .borrow()
+            .lacks_shared_result_of(&copy.witnessed.borrow())
+            || (copy.is_wary.get() && !self.is_wary.get())
+            || (copy.has_late_violation() && !self.has_late_violation())
     }
 
-    /// Estimates the [steps](rowlock_model::work) of ten minutes with exact timers, if the result of a row is
-    /// unknown because the budget has ended such a period.
-    pub fn missing_horizon_steps(&self) -> Option<u64> {
-        self.missing_horizon_steps.get()
+    /// Returns whether late timers have caused a violation in a series of another row than `delay`. That series has ended
+    /// there. A later one continues after such a violation.
+    pub fn has_late_violation(&self) -> bool {
+        self.has_late_violation.get()
     }
 
-    /// Records that the result of a row is unknown, because the workers have run only through this `horizon`.
-    pub(crate) fn note_missing_horizon(&self, horizon: Horizon) {
-        let steps = Some(horizon.whole_cost());
-        self.missing_horizon_steps
-            .set(steps.max(self.missing_horizon_steps.get()));
+    /// Estimates the [steps](rowlock_model::work) that the reserve must have left for a witness, if the result of a row is
+    /// unknown for lack of them.
+    pub fn missing_reserve(&self) -> Option<u64> {
+        self.missing_reserve.get()
     }
 
-    pub(super) fn dormant_states(&self) -> BTreeSet<JobState> {
-        self.dormant_states.borrow().clone()
-    }
-
-    pub(crate) fn add_dormant_states(&self, states: &BTreeSet<JobState>) {
-        let mut known = self.dormant_states.borrow_mut();
-        known.extend(states.iter().cloned());
+    pub(crate) fn note_missing_steps(&self, steps: u64) {
+        self.missing_reserve
+            .set(self.missing_reserve.get().max(Some(steps)));
     }
 
     /// Adds the recovery points that the series have revealed so far to the sweep of crashes, if that has begun.
@@ -215,6 +219,23 @@ impl WorkerProfile {
             && generator.has_run(|run| run.order == Order::Racing && run.fault.is_none())
     }
 
+    /// Returns whether the row of `fault` cannot pass without a full batch, and has had none.
+    fn lacks_full_batch(&self, fault: Option<FaultKind>) -> bool {
+        let takes_several = self.habits.get().is_some_and(|it| it.path.takes_several);
+        let is_missing = !self.has_full_batch.get() && (takes_several || self.load.get().is_some());
+        let has_met_shutdown = || {
+            let generator = self.generator.borrow();
+            generator.has_run(|run| run.burst == Burst::Full && run.fault == fault)
+        };
+        match fault {
+            None => is_missing,
+            Some(FaultKind::Shutdown) => {
+                is_missing || (self.load.get().is_some() && !has_met_shutdown())
+            }
+            Some(_) => false,
+        }
+    }
+
     /// Returns a warning if the workers take jobs in batches, and a full batch was too large, or was not tried with
     /// all `kinds` of faults.
     pub fn batch_note(&self, kinds: &[FaultKind]) -> Option<Note> {
@@ -244,15 +265,14 @@ impl WorkerProfile {
     }
 
     /// Returns a warning if no delay in `table` has repeated a job, although the claim of a job may be a lease.
-    /// That lease then probably outlasts the longest delay. Alternatively, the other workers may count their polls
-    /// before they look for expired leases, and late timers give them only a few dozen polls during a delay.
+    /// That lease then probably outlasts the longest delay.
     pub fn lease_note(&self, table: &FaultTable) -> Option<Note> {
         let delay = Some(FaultKind::Delay);
         let row = table.rows.iter().find(|row| row.fault == delay)?;
         let is_once = row.is_checked() && row.repetition.is_none();
         (is_once && self.habits.get()?.path.has_stored_claim).then(|| {
             Note::coverage("if the claim of a job is a lease that outlasts ")
-                .setting(Setting::MaxDelay, ", a longer delay may repeat the job; so may a recovery that runs only after many polls")
+                .setting(Setting::MaxDelay, ", a longer delay may repeat the job")
                 .under_row(delay)
         })
     }
@@ -288,6 +308,10 @@ impl WorkerProfile {
     pub fn add_coverage(&self, table: &mut FaultTable, needs_core_points: bool) {
         let sweeps = self.sweeps.borrow();
         let has_path = self.habits.get().is_some_and(|it| !it.path.core.is_empty());
+        let is_violated = table
+            .rows
+            .iter()
+            .any(|row| row.fault.is_none() && row.violated.is_some());
         for row in table.rows.iter_mut().filter(|row| row.episodes > 0) {
             let sweep = row.fault.and_then(|kind| sweeps.get(&kind));
             if let Some(sweep) = sweep {
@@ -303,6 +327,9 @@ impl WorkerProfile {
                     let names = Vec::from_iter(missing.iter().map(|point| point.with_article()));
                     let fault = kind.with_article();
                     format!("{fault} was not fully tried at {}", names.join(", or at "))
+                }
+                (fault, _) if self.lacks_full_batch(fault) && !is_violated => {
+                    "the budget did not suffice for a full batch of jobs".to_owned()
                 }
                 _ => continue,
             };

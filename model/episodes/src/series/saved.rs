@@ -12,16 +12,18 @@ use std::str::FromStr;
 
 use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Event;
+use rowlock_model::work::Budget;
 use rowlock_model::{Property, redact, work};
 
 use super::adaptation::{Merit, Placement, Repairs, Trial, Variant};
 use super::examples::{Example, Illustration};
 use super::saved_episodes::SavedEpisodes;
-use super::state::{Extent, Failure, Halt, Series, SeriesRun};
-use crate::catalog::job_path::{CorePoint, JobPath, statements_per_place};
+use super::state::{Extent, Failure, Halt, RESERVE_FACTOR, Series, SeriesRun};
+use super::trials::{self, Start};
+use crate::catalog::job_path::{JobPath, statements_per_place};
 use crate::history::{Record, Summary};
 use crate::judge::{Judgment, Unknown};
-use crate::plan::{Fault, Place, Plan, Rule};
+use crate::plan::{Fault, Place, Plan, Punctuality, Rule};
 use crate::time::FINAL_SETTLING;
 use rowlock_testbed::Error;
 use rowlock_testbed::programs::alignment::UNTRIED;
@@ -29,6 +31,9 @@ use rowlock_testbed::programs::alignment::UNTRIED;
 /// The greatest number of repairs, and of other placements of its faults, that one replay tries. A replay that needs more
 /// is inconclusive.
 const REPAIRS_MAX: usize = 16;
+
+/// The number of steps that a replay may draw from the [reserve](work). It suffices for any witness of a default check.
+const REPLAY_RESERVE: u64 = 2 * RESERVE_FACTOR * Budget::DEFAULT_STEPS;
 
 /// The run that has repeated saved episodes.
 #[derive(Debug, Default)]
@@ -97,6 +102,16 @@ impl SavedEpisodes {
         })
     }
 
+    /// Replaces the horizon with which a plan of version 0.5.0 could end by the one of an exact plan.
+    fn migrate(mut self) -> SavedEpisodes {
+        for plan in &mut self.plans {
+            if plan.settling.horizon_steps_max.take().is_some() {
+                plan.timers.punctuality = Punctuality::Exact;
+            }
+        }
+        self
+    }
+
     fn validate(&self) -> Result<(), &'static str> {
         if self.plans.iter().rev().skip(1).any(Plan::ends_run) {
             return Err("no episode can follow one with the action `end`");
@@ -117,7 +132,7 @@ impl SavedEpisodes {
             episode_steps: None,
             budget_left: 0,
             grace_steps: 0,
-            horizon_steps: 0,
+            reserve_steps: REPLAY_RESERVE,
             names_faults: false,
             is_tentative: false,
         }
@@ -136,7 +151,12 @@ impl FromStr for SavedEpisodes {
 
     fn from_str(text: &str) -> Result<SavedEpisodes, String> {
         let saved = serde_json::from_str::<SavedEpisodes>(text).map_err(|error| error.to_string());
-        let valid = saved.and_then(|saved| saved.validate().map(|()| saved).map_err(str::to_owned));
+        let valid = saved.and_then(|saved| {
+            saved
+                .validate()
+                .map(|()| saved.migrate())
+                .map_err(str::to_owned)
+        });
         valid.map_err(|error| {
             format!(
                 "the episodes were saved by another version of Rowlock, or have been edited \
@@ -158,8 +178,7 @@ fn is_other_failure(halt: &Halt, saved: &str) -> bool {
 }
 
 impl SeriesRun<'_> {
-    /// Runs the `saved` episodes, and subjects a failure to the controls that the judge asks for. Like a sweep,
-    /// it [allows for limited attempts](Self::has_limited_attempts), because a fix may have added such a limit.
+    /// Runs the `saved` episodes, and subjects a failure to the controls that the judge asks for.
     /// If the events and the property of the saved `order` are given, the episodes are adapted to the changes of the workers.
     ///
     /// # Errors
@@ -171,33 +190,29 @@ impl SeriesRun<'_> {
         replayed: &mut Replayed,
     ) -> Result<(), Halt> {
         let inconclusive = |reason: &str| Err(Halt::Stopped(reason.to_owned()));
-        let workers = &self.judge.roster().workers;
+        let workers = &self.trials.judge.roster().workers;
         let mut named = saved.plans.iter().flat_map(Plan::workers);
         if named.any(|worker| !workers.contains_key(&worker)) {
             return inconclusive("it is for more workers than this check has");
         }
-        let mut handler = None;
         let mut statements = BTreeMap::new();
         if let Some(faulty) = saved.plans.iter().find(|plan| plan.fault().is_some()) {
             let have_exited = self.observe_workers()?;
-            let entries = self.judge.history().entries();
-            handler = JobPath::of(entries).place_of(CorePoint::Handler);
+            let entries = self.trials.judge.history().entries();
             statements = statements_per_place(entries);
-            self.runner.testbed.forget();
+            self.follow(&JobPath::of(entries));
             if faulty.runs_once && !have_exited {
                 return inconclusive("it is for programs that exit, and these do not");
             }
         }
         match self.rerun_adapted(saved, order, &statements, replayed) {
             Err(Halt::Failed(mut failure)) => {
-                if self.has_limited_attempts(&failure, handler)? {
-                    return inconclusive(
-                        "its job is lost after two interrupted attempts, which Rowlock assumes is intended",
-                    );
-                }
                 failure.finding.needs_fault = saved.needs_fault;
                 Err(Halt::Failed(failure))
             }
+            Err(Halt::Unknown(Unknown::LimitedAttempts)) => inconclusive(
+                "its job is lost after two interrupted attempts, which Rowlock assumes is intended",
+            ),
             Err(Halt::Unknown(Unknown::Discarded(_) | Unknown::JobInDoubt)) => {
                 inconclusive("its random run is inconclusive")
             }
@@ -215,7 +230,7 @@ impl SeriesRun<'_> {
         if has_passed {
             return Ok(());
         }
-        let reason = "a job is handled twice, but possibly only because timers fire late";
+        let reason = "a property is violated, but only because timers fire late";
         Err(Halt::Stopped(reason.to_owned()))
     }
 
@@ -237,15 +252,15 @@ impl SeriesRun<'_> {
         let mut is_accounted = false;
         for repairs_left in (0..=REPAIRS_MAX).rev() {
             let Some(variant) = next.take() else { break };
-            self.runner.added_sites = order.map(|_| variant.added_sites.clone());
+            self.trials.runner.added_sites = order.map(|_| variant.added_sites.clone());
             let moved_fault = variant.moved_fault(saved);
             is_accounted = self.accounts_for_failure(&variant.episodes)?;
             let mut judgment = Judgment::Passed;
             let mut missed_fault = None;
             if !is_accounted {
-                self.judge.tally.counts.episodes = saved.found_in;
+                self.trials.judge.tally.counts.episodes = saved.found_in;
                 judgment = self.rerun_saved(&variant.episodes)?;
-                missed_fault = saved.missed_fault(self.judge.summary());
+                missed_fault = saved.missed_fault(self.trials.judge.summary());
             }
             let has_passed = matches!(judgment, Judgment::Passed);
             let is_last = order.is_none() || work::is_exhausted();
@@ -266,11 +281,10 @@ impl SeriesRun<'_> {
                     return result;
                 }
                 // The control has replaced the run from which the next repairs are derived.
-                self.runner.testbed.forget();
                 self.rerun_saved(&variant.episodes)?;
             }
             let mut trial = self.trial();
-            trial.events = self.runner.testbed.events()?;
+            trial.events = self.trials.runner.testbed.events()?;
             let merit = Merit {
                 placement: match (missed_fault, moved_fault) {
                     (Some(_), _) => Placement::Missed,
@@ -301,14 +315,12 @@ impl SeriesRun<'_> {
             if next.is_none() || repairs_left == 0 || is_last {
                 break;
             }
-            self.runner.testbed.forget();
         }
         let Some((merit, variant, mut trial)) = best else {
             return Ok(());
         };
         if !merit.has_passed {
-            self.runner.testbed.forget();
-            self.runner.added_sites = Some(variant.added_sites.clone());
+            self.trials.runner.added_sites = Some(variant.added_sites.clone());
             let judgment = self.rerun_saved(&variant.episodes)?;
             self.resolve_saved(judgment)?;
         }
@@ -360,12 +372,11 @@ impl SeriesRun<'_> {
     /// # Errors
     /// Returns a violation of `property`, or an error of the runner.
     fn look_for_failure(&mut self, variant: Variant, property: &str) -> Result<bool, Halt> {
-        self.runner.testbed.forget();
-        self.runner.added_sites = Some(variant.added_sites);
+        self.trials.runner.added_sites = Some(variant.added_sites);
         if self.accounts_for_failure(&variant.episodes)? {
             return Ok(true);
         }
-        self.judge.tally.counts.episodes = variant.episodes.found_in;
+        self.trials.judge.tally.counts.episodes = variant.episodes.found_in;
         let judgment = self.rerun_saved(&variant.episodes)?;
         match self.resolve_saved(judgment) {
             Err(halt) if is_other_failure(&halt, property) => Ok(false),
@@ -376,26 +387,28 @@ impl SeriesRun<'_> {
 
     /// Returns what the current run has shown, without its events.
     fn trial(&self) -> Trial {
-        let entries = self.judge.history().entries().iter();
+        let entries = self.trials.judge.history().entries().iter();
         let reached = entries.filter_map(|entry| match entry.record {
             Record::Reached { place, .. } => Some(place),
             _ => None,
         });
-        let mut entries = self.judge.history().entries().iter();
+        let mut entries = self.trials.judge.history().entries().iter();
         let fault = entries.rfind(|entry| matches!(entry.record, Record::FaultBegan { .. }));
         Trial {
             last_fault: fault.map_or(0, |entry| entry.steps),
-            statements_per_place: statements_per_place(self.judge.history().entries()),
+            statements_per_place: statements_per_place(self.trials.judge.history().entries()),
             events: Vec::new(),
-            trail: self.runner.trail(),
+            trail: self.trials.runner.trail(),
             reached: reached.collect(),
         }
     }
 
-    /// Like [`rerun`](Self::rerun), with the clock and the random numbers that the `saved` episodes had.
+    /// Runs the `saved` episodes, with the clock and the random numbers that they had.
     pub(super) fn rerun_saved(&mut self, saved: &SavedEpisodes) -> Result<Judgment, Error> {
-        self.next_run = saved.run;
-        self.rerun(&saved.plans)
+        self.trials.run(trials::Trial::new(
+            saved.plans.clone(),
+            Start::SameAs(saved.run),
+        ))
     }
 
     /// Runs an episode without a fault, as every series does first. Returns whether all programs
@@ -406,13 +419,15 @@ impl SeriesRun<'_> {
         if !self.has_producer() {
             plan.settling.micros = FINAL_SETTLING;
         }
-        let judgment = self.rerun(&[plan])?;
+        let judgment = self
+            .trials
+            .run(trials::Trial::new(vec![plan], Start::Next))?;
         if matches!(&judgment, Judgment::Unknown(reason)
             if reason.is_unfinished() || matches!(reason, Unknown::BrokenProducer(_)))
         {
             self.resolve(judgment)?;
         }
-        Ok(self.runner.have_all_exited())
+        Ok(self.trials.runner.have_all_exited())
     }
 }
 
@@ -425,13 +440,20 @@ impl Example {
 
 impl SeriesRun<'_> {
     fn illustration(&self) -> Option<Illustration> {
-        Illustration::of(self.judge.history(), self.judge.roster().has_contract)
+        Illustration::of(
+            self.trials.judge.history(),
+            self.trials.judge.roster().has_contract,
+        )
     }
 
     /// Offers the current run, whose latest episode has passed, as an example.
     pub(super) fn offer_example(&self) {
-        if let Some(illustration) = self.illustration() {
-            let episodes = || SavedEpisodes::of_run(self.judge.summary(), self.series);
+        let is_decided = self.trials.judge.witnessed.repeats(self.series.fault);
+        if let Some(illustration) = self
+            .illustration()
+            .filter(|it| it.repetition.is_none() || is_decided)
+        {
+            let episodes = || SavedEpisodes::of_run(self.trials.judge.summary(), self.series);
             let mut examples = self.profile.examples.borrow_mut();
             examples.offer(illustration, episodes);
         }

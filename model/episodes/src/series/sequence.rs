@@ -10,9 +10,9 @@ use crate::catalog::AimedFault;
 use crate::catalog::generator::Start;
 use crate::catalog::job_path::{CorePoint, JobPath};
 use crate::catalog::polls::polls;
-use crate::catalog::sweep::{BATCH_JOBS, Part, Sweep};
+use crate::catalog::sweep::{Part, Sweep};
 use crate::history::Strike;
-use crate::judge::{Places, Unknown};
+use crate::judge::{Places, Suggestion, Unknown};
 use crate::plan::{Place, Plan};
 use crate::time::{FINAL_SETTLING, SETTLING, max_length};
 
@@ -33,19 +33,34 @@ impl SeriesRun<'_> {
     /// # Errors
     /// Returns the failure or the reason of the first episode that fails or cannot finish.
     pub(crate) fn run_episodes(&mut self) -> Result<(), Halt> {
-        let result = self.play_all();
-        if self.series.is_sweep() && matches!(result, Err(Halt::Unknown(Unknown::OutOfBudget))) {
-            self.note_missing_solos();
-            let generator = self.profile.generator.borrow();
-            let has_backlogs = generator.has_run(|run| run.start == Start::OnBacklog);
-            if self.series.fault.is_none() && self.judge.roster().has_contract && !has_backlogs {
-                self.note_missing_backlogs();
-            }
+        match self.play_all() {
+            Err(Halt::Unknown(Unknown::OutOfBudget)) => self.finish_on_reserve()?,
+            result => result?,
         }
-        result?;
-        self.keep_repetition()?;
+        if self.series.extent == Extent::Profile {
+            return Ok(());
+        }
+        self.decide_suggestions()?;
         self.control_excuse()?;
         self.measure_delay()
+    }
+
+    /// Runs the backlogs of the first series, if the budget has ended it before them.
+    fn finish_on_reserve(&mut self) -> Result<(), Halt> {
+        self.trials.close();
+        if !self.series.is_sweep() {
+            return Ok(());
+        }
+        self.note_missing_solos();
+        let has_backlogs = self
+            .profile
+            .generator
+            .borrow()
+            .has_run(|run| run.start == Start::OnBacklog);
+        if self.series.fault.is_none() && self.trials.judge.roster().has_contract && !has_backlogs {
+            self.test_backlogs()?;
+        }
+        Ok(())
     }
 
     /// Does the work of [`run_episodes`](Self::run_episodes).
@@ -63,7 +78,7 @@ impl SeriesRun<'_> {
             self.warm_up(series.is_sweep() && !is_first)?;
         } else {
             self.play_faultless(0, FINAL_SETTLING)?;
-            self.catalog.runs_once = self.runner.have_all_exited();
+            self.catalog.runs_once = self.trials.runner.have_all_exited();
         }
         if series.extent == Extent::Profile {
             return Ok(());
@@ -82,7 +97,7 @@ impl SeriesRun<'_> {
 
     fn play_faultless(&mut self, jobs: usize, settling: i64) -> Result<(), Halt> {
         let plan = self.catalog.settling_for(jobs, settling);
-        self.play(plan)
+        self.play(plan).map(drop)
     }
 
     /// Finds the habits of the workers, unless an earlier series has. They handle a first job in any case if
@@ -100,9 +115,10 @@ impl SeriesRun<'_> {
                 self.profile.habits.get_or_init(|| habits)
             }
         };
-        let tally = &mut self.judge.tally;
+        let tally = &mut self.trials.judge.tally;
         tally.places.clone_from(&habits.places);
         tally.handlers.extend(&habits.handlers);
+        self.follow(&habits.path);
         self.catalog.adapt_pace(&habits.places, habits.idle_round);
         Ok(())
     }
@@ -110,20 +126,22 @@ impl SeriesRun<'_> {
     /// Finds the habits of workers whose start and first job have taken `start_steps` steps.
     fn find_habits(&mut self, start_steps: u64) -> Result<Habits, Halt> {
         // A later fault cannot hit a statement or event that occurs only at startup.
-        self.judge.tally.places = Places::default();
+        self.trials.judge.tally.places = Places::default();
         // A worker may send one statement for a single job, and another for a batch.
         let before = work::spent();
         self.play_faultless(1, 0)?;
         let job_steps = work::spent() - before;
-        self.play_faultless(BATCH_JOBS, SETTLING)?;
-        let history = self.judge.history();
+        let mut plan = self.catalog.batch();
+        plan.settling.micros = SETTLING;
+        self.play(plan)?;
+        let history = self.trials.judge.history();
         Ok(Habits {
-            places: self.judge.tally.places.clone(),
-            handlers: self.judge.tally.handlers.clone(),
+            places: self.trials.judge.tally.places.clone(),
+            handlers: self.trials.judge.tally.handlers.clone(),
             path: JobPath::of(history.last_episodes(2)),
             idle_round: history.last_round(),
             polls: polls(history.last_episodes(2)),
-            can_commit_late: self.judge.roster().can_commit_late,
+            can_commit_late: self.trials.judge.roster().can_commit_late,
             start_steps,
             job_steps,
         })
@@ -136,7 +154,7 @@ impl SeriesRun<'_> {
     /// A hold tests nothing unless the workers look for its jobs at the same time. Otherwise it is repeated with timers
     /// that fire together, and the later holds get such timers too.
     fn hold_workers(&mut self) -> Result<bool, Halt> {
-        let roster = self.judge.roster();
+        let roster = self.trials.judge.roster();
         let habits = self.profile.habits.get();
         let path = habits.map(|habits| &habits.path);
         let Some(path) = path.filter(|path| !path.places.is_empty() && roster.workers.len() > 1)
@@ -145,10 +163,11 @@ impl SeriesRun<'_> {
         };
         let claim = path.place_of(CorePoint::Claim);
         let shared_claim = claim.filter(|claim| roster.instances(claim.program).count() > 1);
-        let lacks_rival =
-            |run: &Self| shared_claim.is_some_and(|claim| !run.judge.history().has_rival_at(claim));
+        let lacks_rival = |run: &Self| {
+            shared_claim.is_some_and(|claim| !run.trials.judge.history().has_rival_at(claim))
+        };
         // Workers that have started together poll together, until a single job delays one of them.
-        self.is_open = false;
+        self.trials.close();
         let mut are_apart = false;
         let mut untested = 0;
         for &place in &path.places {
@@ -181,7 +200,7 @@ impl SeriesRun<'_> {
     fn hold_at(&mut self, place: Place, are_apart: bool) -> Result<bool, Halt> {
         let plan = self.catalog.hold(place, are_apart);
         self.play(plan)?;
-        Ok(self.is_open)
+        Ok(self.trials.is_open())
     }
 
     /// Begins or continues the sweep of `kind`, and keeps what remains of it for a later series.
@@ -190,13 +209,12 @@ impl SeriesRun<'_> {
         let mut sweep = earlier.unwrap_or_else(|| self.plan_sweep(kind));
         let result = self.play_sweep(&mut sweep, kind, end);
         self.profile.sweeps.borrow_mut().insert(kind, sweep);
-        result?;
-        self.test_workers_alone()
+        result
     }
 
     fn plan_sweep(&self, kind: FaultKind) -> Sweep {
-        let bounds = self.judge.bounds();
-        let places = &self.judge.tally.places;
+        let bounds = self.trials.judge.bounds();
+        let places = &self.trials.judge.tally.places;
         let mut sweep = Sweep::new(kind, places, max_length(kind, bounds), self.has_producer());
         // Only workers that get their jobs from a producer have habits.
         if let Some(habits) = self.profile.habits.get() {
@@ -205,9 +223,10 @@ impl SeriesRun<'_> {
             }
             sweep.add_failing_queries(kind, places);
             sweep.add_faults_on_path(kind, &habits.path, max_length(kind, bounds));
-            let is_in_child = self.runner.testbed.has_child_event();
+            let is_in_child = self.trials.runner.testbed.has_child_event();
             sweep.add_handler_faults(kind, &habits.path, max_length(kind, bounds), is_in_child);
             sweep.follow(&habits.path);
+            sweep.add_brief_faults();
         }
         sweep
     }
@@ -235,12 +254,13 @@ impl SeriesRun<'_> {
                 return Ok(());
             }
             let before = work::spent();
-            let longest = self.play_longest();
+            self.play_longest()?;
+            self.suggest_long_pause(kind);
+            self.decide_suggestions()?;
             // A late start could only show a repetition once more.
-            if self.judge.tally.faults.row(Some(kind)).repetition.is_some() {
+            if self.trials.judge.witnessed.repeats(Some(kind)) {
                 sweep.skip_late_starts();
             }
-            longest?;
             // The core points keep no steps for the longest episode.
             ends.core = ends.core.saturating_add(work::spent() - before);
         }
@@ -255,15 +275,31 @@ impl SeriesRun<'_> {
         Ok(())
     }
 
+    /// Asks for a witness of the longest pause in the handler, if faults of `kind` are delays and a claim may expire. A
+    /// rival that counts its polls before it looks for expired claims does not get that far in a skipped hour.
+    fn suggest_long_pause(&mut self, kind: FaultKind) {
+        let path = self.profile.habits.get().map(|habits| &habits.path);
+        let handler = path
+            .filter(|path| path.has_stored_claim)
+            .and_then(|path| path.place_of(CorePoint::Handler));
+        if let Some(handler) = handler.filter(|_| kind == FaultKind::Delay) {
+            let plan = self.catalog.longest_pause(handler);
+            self.trials
+                .judge
+                .suggestions
+                .push(Suggestion::of_pause(plan));
+        }
+    }
+
     /// Returns whether `sweep`, whose faults are of `kind`, has an upcoming one for which the series has the steps.
     /// A series goes on in any case until one of its faults has struck.
     fn may_begin(&mut self, sweep: &Sweep, kind: FaultKind, ends: Ends) -> bool {
-        let has_struck = self.judge.tally.faults.row(Some(kind)).is_checked();
+        let has_struck = self.trials.judge.tally.faults.row(Some(kind)).is_checked();
         let spent = work::spent();
         let cost = |episodes| episodes * sweep.steps_per_episode();
         match sweep.upcoming() {
             None => false,
-            Some(_) if !has_struck => true,
+            Some(aimed) if !has_struck || aimed.is_twin => true,
             Some(aimed) if sweep.is_core(&aimed) || sweep.cause_of(&aimed).is_some() => {
                 spent < ends.core
             }
@@ -276,11 +312,11 @@ impl SeriesRun<'_> {
                 } else {
                     0
                 };
-                let reserve = cost(sweep.core_episodes()) + longest;
+                let kept = cost(sweep.core_episodes()) + longest;
                 let finish = ends
                     .core
                     .min(ends.others.saturating_add(self.series.steps / 2));
-                spent + reserve < ends.others || spent + cost(sweep.episodes()) < finish
+                spent + kept < ends.others || spent + cost(sweep.episodes()) < finish
             }
         }
     }
@@ -295,28 +331,47 @@ impl SeriesRun<'_> {
     /// Returns the acknowledgment of a job, if the contract is checked, and the program has a second instance
     /// that can [start late](Sweep::add_late_starts).
     fn place_for_late_start(&self) -> Option<Place> {
-        let roster = self.judge.roster();
+        let roster = self.trials.judge.roster();
         let place = self.profile.habits.get()?.path.start_of_acknowledgment?;
         (roster.has_contract && roster.instances(place.program).count() > 1).then_some(place)
     }
 
-    /// Plays the episode `plan` of a sweep. If it has one fault and one job, `cause` is that fault, and the writes with which
+    /// Plays the episode `plan` of a sweep. If it has one fault, `cause` is that fault, and the writes with which
     /// the workers recover may become recovery points. Only the contract tells which jobs were open at each write.
-    fn play_point(&mut self, plan: Plan, cause: Option<AimedFault>) -> Result<(), Halt> {
+    fn play_point(&mut self, plan: Plan, cause: Option<AimedFault>) -> Result<Strike, Halt> {
         let start = work::spent();
-        match self.play(plan) {
-            Err(Halt::Failed(failure)) => return self.allow_for_limited_attempts(failure),
-            result => result?,
-        }
-        let roster = self.judge.roster();
+        let strike = self.play(plan)?;
+        let roster = self.trials.judge.roster();
         if let Some(cause) = cause
-            && self.strike == Strike::Hit
+            && strike == Strike::Hit
             && roster.has_contract
             && roster.has_producer()
         {
-            let entries = self.judge.history().last_episodes(1);
+            let entries = self.trials.judge.history().last_episodes(1);
             let mut recoveries = self.profile.recoveries.borrow_mut();
             recoveries.add_episode(entries, roster, cause, work::spent() - start);
+        }
+        Ok(strike)
+    }
+
+    /// Plays the [aftermath](crate::catalog::Catalog::aftermath) of the fault `aimed`, if that has struck a worker which is
+    /// still running. A failing handler has its own further jobs.
+    fn play_aftermath(&mut self, strike: Strike, aimed: AimedFault) -> Result<(), Halt> {
+        let judge = &self.trials.judge;
+        let has_survivor = judge
+            .summary()
+            .own_faults()
+            .last()
+            .is_some_and(|it| it.has_survivor);
+        let is_wanted = strike == Strike::Hit && has_survivor && !aimed.fault.fails_handler();
+        if let Some(habits) = self.profile.habits.get().filter(|_| is_wanted)
+            && let Some(&place) = habits.path.places.first()
+        {
+            for plan in self.catalog.aftermath(habits.polls.first().copied(), place) {
+                if self.trials.is_open() && !self.trials.judge.exceeds_bounds() {
+                    self.with_reserve(true, |run| run.play(plan))?;
+                }
+            }
         }
         Ok(())
     }
@@ -329,26 +384,36 @@ impl SeriesRun<'_> {
             let jobs = sweep.jobs_for(aimed);
             let cause = sweep.cause_of(&aimed);
             let mut plan = match cause {
-                Some(cause) => self.catalog.after_fault(cause, aimed),
+                Some(cause) => self
+                    .catalog
+                    .after_fault(sweep.jobs_for(cause), cause, aimed),
                 None => self.catalog.faulty(jobs, aimed),
             };
             plan.cost_max = self.series.episode_steps;
             let has_late_start = plan.has_late_start();
             let start = work::spent();
-            let mut result = if aimed.fault.fails_handler() {
+            let strike = if aimed.fault.fails_handler() {
                 self.play_failures(aimed)
             } else {
-                self.play_point(plan, sweep.as_cause(aimed))
+                self.with_reserve(aimed.is_twin, |run| {
+                    run.play_point(plan, sweep.as_cause(aimed))
+                })
             };
-            if matches!(result, Ok(()) | Err(Halt::Failed(_))) {
-                sweep.record(self.strike);
+            match &strike {
+                Ok(strike) => sweep.record(*strike),
+                Err(Halt::Failed(failure)) if failure.finding.fault == Some(kind) => {
+                    sweep.record(Strike::Hit)
+                }
+                Err(_) => {}
             }
             // The next late start would discard the run that is to be the example of the repetition.
-            if has_late_start && self.judge.first_repetition().is_some() {
+            if has_late_start && self.trials.judge.has_repetition() {
                 sweep.skip_late_starts();
             }
+            let mut result = strike.and_then(|strike| self.play_aftermath(strike, aimed));
             if sweep.needs_solos_after(aimed) {
-                result = result.and_then(|()| self.test_workers_alone());
+                result = result
+                    .and_then(|()| self.with_reserve(aimed.is_twin, Self::test_workers_alone));
             }
             sweep.record_cost(work::spent() - start);
             result?;

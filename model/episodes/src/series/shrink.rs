@@ -2,16 +2,16 @@
 //! violate the same property.
 
 use rowlock_model::fault::FaultKind;
-use rowlock_model::work::Allowance;
 
 use super::state::{Failure, Halt, SeriesRun};
-use crate::catalog::simpler::{Candidate, Original, PASSES};
-use crate::judge::{Control, Judgment};
-use crate::time::NOTABLE_LATENESS;
+use super::trials::{Start, Trial};
+use crate::catalog::simpler::{Candidate, Original, PASSES, with_skips};
+use crate::judge::{Control, Judgment, without_faults};
+use crate::time::SHORT_SETTLING;
 use rowlock_testbed::Error;
 
 /// The result of trying a simpler run.
-enum Trial {
+enum Outcome {
     Passed,
     /// The run violates the same property as the original.
     Accepted(Box<Failure>),
@@ -41,20 +41,23 @@ impl SeriesRun<'_> {
             };
             // A stall is reported only if its control has shown that it needs the fault.
             if !simpler.finding.needs_fault {
-                let plans = Control::WithoutFaults.apply(&simpler.history.summary().plans);
-                let trial = self.try_run(plans.into(), &simpler)?;
-                simpler.finding.needs_fault = matches!(trial, Trial::Passed);
+                let plans = without_faults(&simpler.history.summary().plans);
+                let outcome = self.try_run(plans.into(), &simpler)?;
+                simpler.finding.needs_fault = matches!(outcome, Outcome::Passed);
             }
             return Ok(simpler);
         }
         let needs_fault = match found.as_original().without_faults() {
             Some(plans) => match self.try_run(plans.into(), &found)? {
-                Trial::Accepted(faultless) => return Ok(faultless),
-                trial => matches!(trial, Trial::Passed),
+                Outcome::Accepted(faultless) => return Ok(faultless),
+                outcome => matches!(outcome, Outcome::Passed),
             },
             None => false,
         };
-        for pass in PASSES {
+        // Each candidate for a job that only a skip recovers would need a whole horizon.
+        let has_patience = found.history.summary().plan().timers.patience.is_some();
+        let is_costly = has_patience && found.finding.wait_micros.is_some();
+        for pass in PASSES.into_iter().filter(|_| !is_costly) {
             let candidates = pass(found.as_original());
             found = self.first_accepted(candidates, &found)?.unwrap_or(found);
         }
@@ -62,36 +65,37 @@ impl SeriesRun<'_> {
         Ok(found)
     }
 
-    /// Chooses the row of `found`, if it has lost a job without a fault but after late timers. Those are a delay, so the
-    /// loss belongs to the row `delay`, unless the job is also lost with timers on time. In that case the run with
-    /// those timers replaces `found`. It may take as many steps as a call of `steps` returns.
-    ///
-    /// Returns false if that run was needed, and has not decided whether the job is lost without a delay.
+    /// Returns the same episodes [with skips](with_skips) in place of `found`, if that is too long to read and they violate
+    /// the same property. A lost job is left alone, because its counterexample ends before the wait.
     ///
     /// # Errors
-    /// Returns only an internal error.
-    pub(crate) fn attribute_loss(
-        &mut self,
-        found: &mut Failure,
-        steps: &dyn Fn() -> u64,
-    ) -> Result<bool, Error> {
-        let Some(plans) = found.as_original().without_late_timers() else {
-            return Ok(true);
+    /// Returns any error of the runner.
+    pub(crate) fn abridge(&mut self, found: Box<Failure>) -> Result<Box<Failure>, Error> {
+        let plans = with_skips(found.history.summary(), found.steps.len());
+        let Some(plans) = plans.filter(|_| found.finding.wait_micros.is_none()) else {
+            return Ok(found);
         };
-        found.finding.fault = Some(FaultKind::Delay);
-        let steps @ 1.. = steps() else {
-            return Ok(false);
+        let trial = Trial::uncounted(plans, Start::Beside);
+        let judgment = match self.with_reserve(true, |run| run.trials.run(trial)) {
+            Err(
+                error @ Error::Testbed {
+                    is_internal: true, ..
+                },
+            ) => return Err(error),
+            Err(_) => return Ok(found),
+            Ok(judgment) => judgment,
         };
-        let _allowance = Allowance::part(steps);
-        match self.try_run(plans.into(), found)? {
-            Trial::Passed => {}
-            // Timers are still late until a worker first writes or reports an event.
-            Trial::Accepted(punctual) if punctual.finding.end.lateness < NOTABLE_LATENESS => {
-                *found = *punctual;
+        Ok(match judgment {
+            Judgment::NeedsControl(Control::Witness, mut finding)
+                if (&finding.property, finding.fault)
+                    == (&found.finding.property, found.finding.fault) =>
+            {
+                finding.needs_fault = found.finding.needs_fault;
+                finding.witness_steps = Some(found.steps.len());
+                self.failure(finding)
             }
-            Trial::Accepted(_) | Trial::Rejected => return Ok(false),
-        }
-        Ok(true)
+            _ => found,
+        })
     }
 
     fn first_accepted(
@@ -100,22 +104,22 @@ impl SeriesRun<'_> {
         original: &Failure,
     ) -> Result<Option<Box<Failure>>, Error> {
         for candidate in candidates {
-            if let Trial::Accepted(simpler) = self.try_run(candidate, original)? {
+            if let Outcome::Accepted(simpler) = self.try_run(candidate, original)? {
                 return Ok(Some(simpler));
             }
         }
         Ok(None)
     }
 
-    fn try_run(&mut self, candidate: Candidate, original: &Failure) -> Result<Trial, Error> {
-        Ok(match self.run_candidate(&candidate) {
-            Ok(true) => Trial::Passed,
+    fn try_run(&mut self, candidate: Candidate, original: &Failure) -> Result<Outcome, Error> {
+        Ok(match self.run_candidate(&candidate, original) {
+            Ok(true) => Outcome::Passed,
             Err(Halt::Failed(other))
                 if other.finding.property == original.finding.property
                     && (other.finding.stall.is_some() || !candidate.ends_with_solo)
                     && other.steps.len() < candidate.steps_limit =>
             {
-                Trial::Accepted(other)
+                Outcome::Accepted(other)
             }
             Err(Halt::Error(error))
                 if matches!(
@@ -128,23 +132,34 @@ impl SeriesRun<'_> {
             {
                 return Err(*error);
             }
-            Ok(false) | Err(_) => Trial::Rejected,
+            Ok(false) | Err(_) => Outcome::Rejected,
         })
     }
 
     /// Runs a candidate, and returns whether it has passed, unless it fails or cannot be judged.
-    fn run_candidate(&mut self, candidate: &Candidate) -> Result<bool, Halt> {
-        match self.rerun(&candidate.plans)? {
-            // Late timers may have caused this repetition. The control with exact timers would discard the
-            // recordings that the replay of the counterexample needs.
-            Judgment::NeedsControl(control, _) if control.repeats_start() => return Ok(false),
-            judgment => self.resolve(judgment)?,
-        }
-        if candidate.ends_with_solo
-            && let Some(&worker) = self.suspects().first()
+    fn run_candidate(&mut self, candidate: &Candidate, original: &Failure) -> Result<bool, Halt> {
+        let trial = Trial::uncounted(candidate.plans.clone(), Start::Beside);
+        let mut judgment = self.trials.run(trial)?;
+        if let (Judgment::Passed, true, Some(&worker)) =
+            (&judgment, candidate.ends_with_solo, self.suspects().first())
         {
-            self.run_solo(worker, 0)?;
+            let solo = self
+                .catalog
+                .solo(worker, 0, &self.trials.judge.tally.handlers);
+            judgment = self.trials.play(&solo.exact(None, SHORT_SETTLING))?;
         }
-        Ok(true)
+        // The shrinker runs no witness, so only a counterexample that has needed its skips may keep them.
+        let is_moved = original.finding.fault == Some(FaultKind::Delay)
+            && original.history.summary().faults.is_empty();
+        match judgment {
+            Judgment::NeedsControl(Control::Witness, mut finding)
+                if is_moved && finding.is_within_delay && !finding.is_tolerable_delay =>
+            {
+                finding.fault = Some(FaultKind::Delay);
+                Err(Halt::Failed(self.failure(finding)))
+            }
+            Judgment::NeedsControl(Control::Witness, _) => Ok(false),
+            judgment => self.resolve(judgment).map(|()| true),
+        }
     }
 }

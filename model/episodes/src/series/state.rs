@@ -3,13 +3,15 @@
 use std::ops::ControlFlow;
 
 use rowlock_model::Property;
-use rowlock_model::fault::FaultKind;
+use rowlock_model::fault::{FaultKind, FaultRow};
 use rowlock_model::note::Note;
 use rowlock_model::schedule::Choice;
 
 use super::profile::WorkerProfile;
+use super::trials::Trials;
 use crate::catalog::Catalog;
-use crate::history::{History, Horizon, Strike};
+use crate::catalog::job_path::{CorePoint, JobPath};
+use crate::history::{History, Horizon};
 use crate::judge::{Finding, Judge, Unknown};
 use crate::runner::Runner;
 use rowlock_testbed::Error;
@@ -18,6 +20,9 @@ use rowlock_testbed::sampler::Sampler;
 /// A function that is called after each episode, with the numbers of steps and of episodes in the series so far. It may end the
 /// series, with a reason for the verdict `incomplete`.
 pub type OnProgress<'a> = dyn FnMut(u64, u64) -> ControlFlow<String> + 'a;
+
+/// How many times its budget a check may draw from the [reserve](rowlock_model::work).
+pub const RESERVE_FACTOR: u64 = 25;
 
 /// An independent part of a check of programs. It is a sequence of *episodes*, each of which consists of some
 /// jobs and usually at most one fault.
@@ -48,9 +53,8 @@ pub struct Series {
     /// The number of steps for which an episode continues after the allowance has run out, if one of its jobs is
     /// unfinished. Without them, the check could only say that this job may have been lost.
     pub grace_steps: u64,
-    /// Like `grace_steps`, for an episode whose job is still unfinished after a simulated day. The workers then run
-    /// for ten minutes with exact timers, which decides whether the job is lost.
-    pub horizon_steps: u64,
+    /// The number of steps that remain of the [reserve](rowlock_model::work), which pays for long waits with exact timers.
+    pub reserve_steps: u64,
     /// Whether the user has named the kinds of faults, instead of leaving them at their default. The user then
     /// vouches for a handler that passes its errors on to the queue.
     pub names_faults: bool,
@@ -80,6 +84,21 @@ pub enum Extent {
 }
 
 impl Series {
+    /// Returns whether the series has episodes that a row of the table cannot do without.
+    pub fn is_essential(self) -> bool {
+        match self.extent {
+            Extent::Profile | Extent::CorePoints | Extent::RecoveryPoints => true,
+            Extent::AllPoints => self.fault.is_none(),
+            Extent::FirstRuns | Extent::Random => false,
+        }
+    }
+
+    /// Returns whether the reserve pays for the series, so that it runs even if the budget is spent. That is so for the
+    /// shutdown of a worker with a full batch, which alone may outlast the time that a shutdown allows.
+    pub fn is_extra(self) -> bool {
+        self.extent == Extent::FirstRuns && self.fault == Some(FaultKind::Shutdown)
+    }
+
     /// Returns whether the series aims at each point in turn.
     pub fn is_sweep(self) -> bool {
         matches!(
@@ -118,8 +137,8 @@ impl From<Error> for Halt {
 /// What the episodes of a series have left unchecked.
 #[derive(Debug, Default)]
 pub(crate) struct Gaps {
-    /// The property of the latest [discarded](Unknown::Discarded) episode.
-    pub(crate) discarded: Option<Property>,
+    /// The property of the latest finding that its witnesses have [refuted](crate::judge::ControlResult::Refuted).
+    pub(crate) refuted: Option<Property>,
     /// The number of episodes that were not counted because of a [job in doubt](Unknown::JobInDoubt).
     pub(crate) jobs_in_doubt: u64,
     /// A kind of fault after which a solo has [lost its job](Unknown::LostAlone).
@@ -129,27 +148,20 @@ pub(crate) struct Gaps {
     /// For how long the workers are known to stay idle after their last job in the episode that waits the
     /// longest, in microseconds. It is `None` if no timer was left.
     pub(crate) idle_micros: Option<i64>,
-    /// The complete horizon with which that episode has ended, if it needed one.
+    /// The horizon through which an unacknowledged job has waited without a repetition, if one has.
     pub(crate) horizon: Option<Horizon>,
 }
 
 /// The state of a running series.
 pub(crate) struct SeriesRun<'a> {
     pub(crate) series: Series,
-    pub(crate) runner: Runner<'a>,
-    pub(crate) judge: Judge,
+    pub(crate) trials: Trials<'a>,
     pub(crate) gaps: Gaps,
     /// The number of episodes that have been [played](Self::play).
     pub(crate) begun: u64,
     pub(super) catalog: Catalog,
     pub(super) profile: &'a WorkerProfile,
     pub(super) progress: &'a mut OnProgress<'a>,
-    /// The number of the next run.
-    pub(super) next_run: u32,
-    /// Whether the next episode may continue the current run.
-    pub(super) is_open: bool,
-    /// What became of the fault of the latest episode.
-    pub(super) strike: Strike,
     /// Whether a run has been [repeated with another victim](Self::try_other_victim) of a deadlock.
     pub(super) has_tried_other_victim: bool,
 }
@@ -162,21 +174,17 @@ impl<'a> SeriesRun<'a> {
         profile: &'a WorkerProfile,
         progress: &'a mut OnProgress<'a>,
     ) -> SeriesRun<'a> {
-        judge.dormant_states = profile.dormant_states();
+        judge.witnessed = profile.witnessed.borrow().clone();
         judge.transcript = profile.transcript.take();
         let sampler = Sampler::new(series.seed, series.number.into());
         SeriesRun {
             series,
-            runner,
             catalog: Catalog::new(judge.roster().clone(), judge.bounds().clone(), sampler),
-            judge,
+            trials: Trials::new(runner, judge),
             gaps: Gaps::default(),
             begun: 0,
             profile,
             progress,
-            next_run: 0,
-            is_open: false,
-            strike: Strike::default(),
             has_tried_other_victim: false,
         }
     }
@@ -189,7 +197,32 @@ impl<'a> SeriesRun<'a> {
         self.series.is_sweep() && coverage.is_some_and(|(hit, all)| hit == all)
     }
 
+    /// Returns the row of this kind of `fault` in the table of the series.
+    pub(super) fn row(&mut self, fault: Option<FaultKind>) -> &mut FaultRow {
+        self.trials.judge.tally.faults.row(fault)
+    }
+
+    /// Calls `play`, and lets the reserve pay for its episodes if `is_extra` is true. The circumstances that every row needs
+    /// are tried in this way, so that they depend neither on the budget nor on the runs before them.
+    pub(super) fn with_reserve<T>(
+        &mut self,
+        is_extra: bool,
+        play: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let earlier = self.trials.runner.account.is_extra;
+        self.trials.runner.account.is_extra |= is_extra;
+        let result = play(self);
+        self.trials.runner.account.is_extra = earlier;
+        result
+    }
+
+    /// Tells the judge which places a job reaches.
+    pub(super) fn follow(&mut self, path: &JobPath) {
+        self.trials.judge.path.clone_from(&path.places);
+        self.trials.judge.handler = path.place_of(CorePoint::Handler);
+    }
+
     pub(super) fn has_producer(&self) -> bool {
-        self.judge.roster().has_producer()
+        self.trials.judge.roster().has_producer()
     }
 }

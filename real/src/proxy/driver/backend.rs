@@ -105,20 +105,19 @@ impl Step<'_> {
         Ok(!calls.is_empty())
     }
 
-    /// Closes the connections on which the program has sent PostgreSQL's `Terminate`, since some
+    /// Closes one connection on which the program has sent PostgreSQL's `Terminate`, since some
     /// drivers wait for that. Returns whether there was any.
     fn close_terminated(&mut self) -> bool {
-        let mut has_closed = false;
         for (id, data) in &self.reaction.data {
             if self.program.protocol() == WireProtocol::Postgres
                 && data.ends_with(TERMINATE)
                 && self.reaction.closed.insert(*id)
             {
                 self.instance.give(driver::Input::Close(*id));
-                has_closed = true;
+                return true;
             }
         }
-        has_closed
+        false
     }
 }
 

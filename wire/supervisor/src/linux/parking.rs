@@ -372,8 +372,10 @@ impl State {
             if reason == Release::Event && !is_only_one {
                 reason = Release::Uncertain;
             }
-            if let Some(parked) = self.parking.threads.remove(&tid) {
-                self.release(tid, parked, reason);
+            match (self.parking.threads.remove(&tid), reason) {
+                (Some(parked), Release::Uncertain) => self.hand_to_kernel(tid, parked),
+                (Some(parked), _) => self.release(tid, parked, reason),
+                (None, _) => {}
             }
         }
     }

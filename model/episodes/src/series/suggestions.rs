@@ -1,0 +1,198 @@
+//! Has witnesses decide the [suggestions](Suggestion) of a series, and tests the excuses of its repetitions.
+
+use rowlock_model::fault::RowNote;
+use rowlock_model::work;
+
+use super::state::{Halt, SeriesRun};
+use super::trials::{Start, Trial};
+use crate::catalog::simpler::with_skips;
+use crate::judge::{Judgment, Question, Suggestion, Unknown, without_faults};
+use crate::time::simulated_time;
+
+/// A witness on which a pass depends may use the reserve divided by the first number, and any other by the second. The rest
+/// is for the witnesses of violations.
+const RESERVE_DIVISORS: (u64, u64) = (2, 8);
+
+/// Why no witness has decided a suggestion.
+enum Miss {
+    /// Its fault has not struck.
+    Unreached,
+    Unfinished,
+}
+
+impl SeriesRun<'_> {
+    /// Ends the current run, and decides all suggestions for the row of the series. A row that lacks a witness says so.
+    ///
+    /// # Errors
+    /// Returns the failure of a witness, and any error of the runner.
+    pub(super) fn decide_suggestions(&mut self) -> Result<(), Halt> {
+        self.test_workers_alone()?;
+        self.keep_repetition()?;
+        let mut all = self.trials.judge.suggestions.clone();
+        all.retain(|it| it.kind == self.series.fault);
+        // A pass depends on these, so they come first. A repetition among them saves the witness of a recovery.
+        let is_needed = |it: &Suggestion| {
+            it.question == Question::Recovery
+                || it.kind.is_none()
+                || all.iter().any(|other| it.implies(other))
+        };
+        let mut all = Vec::from_iter(all.iter().map(|it| (is_needed(it), it.clone())));
+        all.sort_by_key(|(is_needed, it)| (!is_needed, it.question, it.excerpt.micros()));
+        let mut missed = Vec::new();
+        for (is_needed, suggestion) in all {
+            if self.trials.judge.witnessed.covers(&suggestion) {
+                continue;
+            }
+            let start = work::done();
+            match self.witness(&suggestion, is_needed)? {
+                None => self
+                    .trials
+                    .judge
+                    .witnessed
+                    .add(&suggestion, work::done() - start),
+                Some(Miss::Unreached) => missed.push(suggestion),
+                Some(Miss::Unfinished) => {
+                    self.note_undecided(&suggestion);
+                    self.trials.judge.witnessed.give_up(&suggestion);
+                }
+            }
+        }
+        // A generated run adds nothing to the evidence for a pass, so the row can do without it.
+        missed.retain(|it| {
+            (self.series.is_sweep() || self.series.is_extra())
+                && !self.trials.judge.witnessed.covers(it)
+        });
+        self.trials.judge.suggestions = missed;
+        self.note_open_suggestions();
+        Ok(())
+    }
+
+    /// Gives the row of the series a note for each suggestion that is left.
+    pub(crate) fn note_open_suggestions(&mut self) {
+        for suggestion in std::mem::take(&mut self.trials.judge.suggestions) {
+            if suggestion.kind == self.series.fault
+                && !self.trials.judge.witnessed.covers(&suggestion)
+            {
+                self.note_undecided(&suggestion);
+            }
+        }
+    }
+
+    /// Runs the witnesses of `suggestion`, until one has had all its faults. `is_needed` says whether a pass depends on it.
+    fn witness(&mut self, suggestion: &Suggestion, is_needed: bool) -> Result<Option<Miss>, Halt> {
+        let horizon = self.trials.judge.horizon();
+        let wait = suggestion.least_wait(horizon);
+        let divisor = if is_needed {
+            RESERVE_DIVISORS.0
+        } else {
+            RESERVE_DIVISORS.1
+        };
+        for plans in suggestion.witnesses(self.trials.judge.roster(), horizon) {
+            let account = self.trials.runner.account.clone();
+            self.trials.runner.account.reserve_end =
+                work::reserve_spent() + account.reserve_left() / divisor;
+            self.trials.runner.account.least_horizon = wait;
+            let judgment = self.trials.run(Trial::new(plans, Start::Next));
+            self.trials.runner.account = account;
+            let judgment = judgment?;
+            let summary = self.trials.judge.summary();
+            let so_far = summary.episode.horizon.unwrap_or_default();
+            let row = summary.last_kind();
+            match judgment {
+                Judgment::Passed if summary.faults.len() < suggestion.excerpt.faults => continue,
+                Judgment::Passed => {}
+                Judgment::Unknown(reason)
+                    if reason.is_unfinished() || reason == Unknown::OutOfBudget =>
+                {
+                    if is_needed {
+                        let steps = so_far.steps_for(wait).max(2 * so_far.steps);
+                        self.profile.note_missing_steps(divisor * steps);
+                    }
+                    return Ok(Some(Miss::Unfinished));
+                }
+                judgment => match self.resolve(judgment) {
+                    Err(Halt::Unknown(reason)) if !reason.is_unfinished() => continue,
+                    result => result?,
+                },
+            }
+            self.trials.judge.tally.count_episode(row);
+            if self.trials.judge.first_repetition().is_some() {
+                self.illustrate_repetition()?;
+            } else if suggestion.question == Question::Rest {
+                self.gaps.horizon = Some(so_far);
+            }
+            return Ok(None);
+        }
+        Ok(Some(Miss::Unreached))
+    }
+
+    /// Keeps the current run, in which a witness has repeated a job, as the example of its row. A long one is replaced
+    /// by the same episodes with skips.
+    fn illustrate_repetition(&mut self) -> Result<(), Halt> {
+        let summary = self.trials.judge.summary();
+        if let Some(plans) = with_skips(summary, self.trials.judge.first_repetition().unwrap_or(0))
+        {
+            let trial = Trial::uncounted(plans, Start::Next);
+            if !matches!(
+                self.with_reserve(true, |run| run.trials.run(trial))?,
+                Judgment::Passed
+            ) {
+                return Ok(());
+            }
+        }
+        self.offer_example();
+        Ok(self.keep_repetition()?)
+    }
+
+    fn note_undecided(&mut self, suggestion: &Suggestion) {
+        let wait = simulated_time(suggestion.least_wait(self.trials.judge.horizon()));
+        let text = match suggestion.question {
+            Question::Recovery => {
+                let result = format!("a job was handled after more than {wait} with late timers");
+                return self.note_unwitnessed(suggestion.kind, &result);
+            }
+            Question::Repetition => format!(
+                "a job may be handled again after {wait}, but the budget did not suffice to follow every poll for that long"
+            ),
+            Question::Rest => format!(
+                "a handled job stays in the database unchanged, so a worker may take it again; the budget did not \
+                 suffice to follow every poll for {wait}"
+            ),
+        };
+        self.row(suggestion.kind)
+            .add_note(RowNote::UnacknowledgedJob, text);
+    }
+
+    /// Repeats the run of the first [unexplained repetition](crate::judge::Tally::unexplained_repetition) of the series
+    /// without its faults, if there is one. The repetition stays excused only if that run passes.
+    ///
+    /// # Errors
+    /// Returns the failure of the control, which belongs to the row without a fault, and any error of the runner.
+    pub(super) fn control_excuse(&mut self) -> Result<(), Halt> {
+        let Some((run, plans)) = self.trials.judge.tally.unexplained_repetition.take() else {
+            return Ok(());
+        };
+        // With the same clock and random numbers, the workers are more likely to repeat a race.
+        let trial = Trial::uncounted(without_faults(&plans), Start::SameAs(run));
+        let judgment = self.with_reserve(true, |run| run.trials.run(trial))?;
+        let result = self.resolve(judgment);
+        self.trials.close();
+        match result {
+            Err(Halt::Unknown(reason))
+                if reason.is_unfinished() || reason == Unknown::OutOfBudget =>
+            {
+                let text = "a job that no fault had interrupted was handled twice, and it is unknown whether \
+                            that also happens without a fault";
+                self.row(None)
+                    .add_note(RowNote::Unwitnessed, text.to_owned());
+                Ok(())
+            }
+            Err(Halt::Unknown(_)) => Ok(()),
+            Err(Halt::Failed(failure)) => {
+                self.trials.judge.tally.count_episode(None);
+                Err(Halt::Failed(failure))
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Workers for which a run with late timers suggests another result than a run with exact timers. Outside the row
+//! `delay`, only the latter may decide.
+
+use std::time::Duration;
+
+use rowlock_model::fault::FaultKind::{Crash, Error, Kill};
+use rowlock_scripted::Process;
+use rowlock_scripted::postgres::Connection;
+
+use crate::check::{Check, Outcome};
+use crate::poller::{
+    DELETE, Idle, Poller, claim, finish, ids, lease, queue, queue_with, report_handled, run, sleep,
+};
+
+/// Returns the check of a worker that takes a job only during 35 s, twenty minutes after its arrival. The worker polls
+/// every 30 s, so it misses no job unless it is delayed.
+fn with_window() -> Check {
+    let is_ripe = "owner IS NULL AND now() - created \
+                   BETWEEN interval '1200 seconds' AND interval '1235 seconds'";
+    let worker = Poller {
+        idle: Idle::Sleep(30.0),
+        ..Poller::new(claim("owner = 'worker'", is_ripe, 1))
+    };
+    worker.check().budget(5_000)
+}
+
+#[test]
+fn a_job_whose_window_late_timers_miss_is_lost_only_by_a_delay() {
+    let report = with_window().first_series().run();
+    report.assert_fails("none: once; delay: NEVER");
+}
+
+#[test]
+fn a_job_whose_window_late_timers_miss_is_not_lost_if_no_delay_is_allowed() {
+    let report = with_window().faults("none").run();
+    report.assert_passes("none: once");
+}
+
+/// The worker deletes a job after eighty further polls, which take forty minutes of a lease of an hour.
+#[test]
+fn an_acknowledgment_that_counts_polls_is_in_time_without_a_fault() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        let mut handled = Vec::new();
+        for poll in 0_u64.. {
+            for job in ids(db, &lease("1 hour", 1), &[]).await? {
+                report_handled(&process, job);
+                handled.push((job, poll + 80));
+            }
+            if let Some(at) = handled.iter().position(|(_, due)| *due == poll) {
+                let (job, _) = handled.remove(at);
+                db.execute(DELETE, &[&job]).await?;
+            }
+            sleep(&process, 30.0).await;
+        }
+        Ok(())
+    }
+    let report = queue().workers(main).sweep(Crash).run();
+    report.assert_passes("none: once; crash: twice");
+}
+
+/// Returns the check of a worker that renews the running leases of all jobs with its name, even of those that it has
+/// forgotten after an error. A lease lasts for five minutes, and is renewed every minute.
+pub(crate) fn renewing_by_name() -> Check {
+    const RENEWAL: &str = "due = now() + interval '5 minutes'";
+    async fn renew(process: &Process, name: u64) -> Outcome {
+        let db = &mut Connection::open(process).await?;
+        let sql = format!("UPDATE job SET {RENEWAL} WHERE owner = $1 AND due > now()");
+        loop {
+            db.execute(&sql, &[&name]).await?;
+            sleep(process, 60.0).await;
+        }
+    }
+    async fn work(process: &Process, name: u64) -> Outcome {
+        let db = &mut Connection::open(process).await?;
+        let take = claim(&format!("owner = $1, {RENEWAL}"), "due <= now()", 1);
+        loop {
+            match ids(db, &take, &[&name]).await?.pop() {
+                Some(job) => finish(process, db, job).await?,
+                None => sleep(process, 45.0).await,
+            }
+        }
+    }
+    async fn main(process: Process) -> Outcome {
+        let name = process.random();
+        let renewer = process.clone();
+        process.spawn(async move {
+            while renew(&renewer, name).await.is_err() {
+                sleep(&renewer, 60.0).await;
+            }
+        });
+        while work(&process, name).await.is_err() {
+            sleep(&process, 45.0).await;
+        }
+        Ok(())
+    }
+    queue().workers(main)
+}
+
+/// If a kill prevents the deletion, the handled job stays leased for good. Only a late renewal would repeat it.
+#[test]
+fn a_kill_is_not_blamed_for_a_repetition_that_also_needs_late_timers() {
+    let report = renewing_by_name().sweep(Kill).run();
+    report.assert_passes("none, kill: once");
+}
+
+/// A job belongs to a session for as long as that holds its advisory lock, and a failed job is not handed back. The
+/// worker replaces a connection that has been idle for five minutes, which happens only if its timers are late.
+#[test]
+fn a_reconnection_that_late_timers_cause_does_not_retry_a_failed_job() {
+    const IDLE_MAX: Duration = Duration::from_secs(300);
+    async fn work_until_idle(process: &Process) -> Outcome {
+        let db = &mut Connection::open(process).await?;
+        let session = process.random() / 2;
+        db.execute("SELECT pg_advisory_lock($1::bigint)", &[&session])
+            .await?;
+        let is_free = "holder IS NULL OR (holder <> $1 AND pg_try_advisory_xact_lock(holder))";
+        let take = claim("holder = $1", is_free, 1);
+        loop {
+            for job in ids(db, &take, &[&session]).await? {
+                let line = format!("job {job} handled");
+                if process.try_report(line).await.is_ok() {
+                    db.execute(DELETE, &[&job]).await?;
+                }
+            }
+            let last_use = process.monotonic_clock();
+            sleep(process, 30.0).await;
+            if process.monotonic_clock() > last_use + IDLE_MAX {
+                return run(db, "SELECT pg_advisory_unlock_all()").await.map(drop);
+            }
+        }
+    }
+    async fn main(process: Process) -> Outcome {
+        loop {
+            work_until_idle(&process).await?;
+        }
+    }
+    let check = queue_with("ALTER TABLE job ADD COLUMN holder bigint").workers(main);
+    let report = check.sweep(Error).run();
+    report.assert_fails("none: once; error: NEVER");
+}
