@@ -339,10 +339,10 @@ pub enum RowNote {
     MissingCorePoints,
     /// An episode with the fault has reached the limit on its steps.
     EndlessEpisode,
-    /// A job was unfinished after a simulated day, and the budget was spent before there was evidence of its
+    /// A job was unfinished after a simulated day, and the reserve was spent before there was evidence of its
     /// loss. The [run](FaultRow::run) of the row has its story.
     SuspectedLoss,
-    /// No commit has followed the handler of a job, and the budget was too small to show that no worker takes
+    /// No commit has followed the handler of a job, and the reserve was too small to show that no worker takes
     /// the job again. That leaves the row without a fault unknown. In another row, a repetition would be excused.
     UnacknowledgedJob,
     /// The writes after a failed handler do not show what became of its job. For example, the job was acknowledged,

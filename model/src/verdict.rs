@@ -230,7 +230,7 @@ pub struct Counts {
     /// The number of times that an external program was started.
     #[serde(default)]
     pub program_runs: u64,
-    /// The number of [steps](crate::work) of its budget that a check of programs has used.
+    /// The number of [steps](crate::work) of its budget that a check of programs has used, without the reserve.
     #[serde(default)]
     pub steps: u64,
     /// How the stages of a check of programs on a simulator have shared those steps, in their order.

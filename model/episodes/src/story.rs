@@ -20,10 +20,7 @@ use super::time::{NOTABLE_LATENESS, SECOND, duration, simulated_time};
 
 /// States the assumption of a result that rests on a [horizon](super::history::Horizon) of this `length`.
 pub(crate) fn horizon_assumption(length: &str) -> String {
-    format!(
-        "Rowlock assumes that a task that counts polls runs within {length}, and that a cron task runs at \
-         a full hour of UTC"
-    )
+    format!("Rowlock assumes that a task that counts polls runs within {length}")
 }
 
 /// A worker that is alive, but takes no job.

@@ -6,7 +6,8 @@ use rowlock_model::verdict::Bounds;
 
 pub(crate) const MILLISECOND: i64 = 1_000;
 pub(crate) const SECOND: i64 = 1_000 * MILLISECOND;
-pub(crate) const HOUR: i64 = 3_600 * SECOND;
+pub(crate) const MINUTE: i64 = 60 * SECOND;
+pub(crate) const HOUR: i64 = 60 * MINUTE;
 
 /// The upper limit on any time in a plan. Longer pauses would find no further bugs, and would overflow
 /// the servers' timestamps.

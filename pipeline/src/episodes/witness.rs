@@ -46,7 +46,11 @@ pub(super) fn compare(runner: &Runner<'_>, task: &Task, real: Option<&Finished>)
     if !is_same && has_forked && forks.in_searches().has_forked() && !interrupt::is_pending() {
         forks.refute();
     }
-    is_same && has_forked
+    let may_fork = is_same && has_forked;
+    if may_fork {
+        forks.adopt_for_episodes();
+    }
+    may_fork
 }
 
 /// Returns the result of `run` for `task`. If that is a tentative series which does not pass, returns the result of its

@@ -716,27 +716,43 @@ fn a_job_that_late_timers_lose_counts_as_lost_without_a_fault_only_with_evidence
         .assert_says("whether that also happens with timers on time");
 }
 
-/// A task releases abandoned jobs at each full hour. Like that of node-cron, it skips a time that it has missed.
-#[test]
-fn a_scheduler_that_skips_missed_times_still_recovers_a_job() {
-    const HOUR: i64 = 3_600_000_000;
-    async fn release_hourly(process: Process) -> Outcome {
+/// Returns the check of a worker whose task releases abandoned jobs `offset` seconds after each multiple of `period`
+/// seconds. Like that of node-cron, it skips a time that it has missed.
+fn with_scheduler(period: i64, offset: i64, poll_seconds: f64) -> Check {
+    async fn release(process: Process, period: i64, offset: i64) -> Outcome {
         let db = &mut Connection::open(&process).await?;
         loop {
-            let due = (process.wall_clock() / HOUR + 1) * HOUR;
+            let due = ((process.wall_clock() - offset) / period + 1) * period + offset;
             sleep(&process, (due - process.wall_clock()) as f64 / 1e6).await;
             if process.wall_clock() - due <= 1_000_000 {
                 run(db, "UPDATE job SET owner = NULL WHERE due <= now()").await?;
             }
         }
     }
-    let check = queue().workers(|process| {
-        process.spawn(release_hourly(process.clone()));
+    queue().workers(move |process| {
+        process.spawn(release(
+            process.clone(),
+            period * 1_000_000,
+            offset * 1_000_000,
+        ));
         let assignments = "owner = 'worker', due = now() + interval '10 minutes'";
         let mut worker = Poller::new(claim(assignments, "owner IS NULL", 1));
-        worker.idle = Idle::Sleep(1.0);
+        worker.idle = Idle::Sleep(poll_seconds);
         worker.main(process)
-    });
-    let report = check.sweep(Crash).run();
+    })
+}
+
+#[test]
+fn a_scheduler_that_skips_missed_times_still_recovers_a_job() {
+    let report = with_scheduler(3_600, 0, 1.0).sweep(Crash).run();
+    report.assert_passes("none: once; crash: twice");
+}
+
+/// The schedule is `17 3 * * *`.
+#[test]
+fn a_daily_task_between_the_full_hours_recovers_a_job() {
+    let report = with_scheduler(86_400, 3 * 3_600 + 17 * 60, 120.0)
+        .sweep(Crash)
+        .run();
     report.assert_passes("none: once; crash: twice");
 }

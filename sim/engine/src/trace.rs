@@ -356,7 +356,8 @@ pub enum TraceLevel {
     /// Tracing is off.
     #[default]
     Off,
-    /// The outcomes of requests and transactions. Scans, reads and writes may be omitted.
+    /// The outcomes of requests and transactions. Scans and reads may be omitted. Writes may be omitted only
+    /// by a server without a wire protocol, because the episodes rely on them.
     Transactions,
     /// All events, including scans, reads and writes.
     Rows,

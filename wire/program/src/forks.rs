@@ -120,7 +120,7 @@ struct Shared {
     searches: Switch,
     episodes: Switch,
     is_refuted: AtomicBool,
-    /// Whether episodes have ever forked. Their switch forgets that.
+    /// Whether forks have ever been [adopted](Forks::adopt_for_episodes) for episodes.
     has_shared_secret: AtomicBool,
     /// The number of points in the prelude of each command that could be forked, once it has been measured.
     lengths: Mutex<HashMap<u64, Outcome<u32>>>,
@@ -211,6 +211,11 @@ impl Forks {
         let count = starts.entry(key.clone()).or_default();
         *count += u32::from(*count < REAL_STARTS_PER_SEED || !is_full);
         *count > REAL_STARTS_PER_SEED
+    }
+
+    /// Records that the results of episodes will rest on forks, since a trial has shown no difference.
+    pub fn adopt_for_episodes(&self) {
+        self.0.has_shared_secret.store(true, SeqCst);
     }
 
     /// Returns the number of secrets for hashes to which forks have limited each worker in episodes, if they have.
@@ -333,9 +338,6 @@ impl<'a> Start<'a> {
         let mut fork = fork.ok()?;
         fork.prelude = Some(Arc::clone(&frozen));
         switch.has_forked.store(true, SeqCst);
-        if self.purpose != Purpose::Search {
-            self.forks.0.has_shared_secret.store(true, SeqCst);
-        }
         Some(fork)
     }
 

@@ -136,7 +136,7 @@ pub(crate) fn conclude_second_attempt(
     };
     let unknown = |reason: Unknown| ControlResult::Replaced(reason.into());
     match result {
-        Judgment::Unknown(reason) if reason.is_unfinished() || reason == Unknown::OutOfBudget => {
+        Judgment::Unknown(reason) if reason.is_cut_short() => {
             unknown(Unknown::Unfinished(finding.property))
         }
         Judgment::NeedsControl(Control::SecondAttempt(_), other)

@@ -66,6 +66,11 @@ pub(crate) enum Unknown {
 }
 
 impl Unknown {
+    /// Returns whether the episode has ended before its plan, so that a control shows nothing.
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.is_unfinished() || *self == Unknown::OutOfBudget
+    }
+
     /// Returns whether the episode was left unfinished although it may have a bug to show. The check can
     /// then not pass, whereas it can simply leave out an episode with one of the other reasons.
     pub(crate) fn is_unfinished(&self) -> bool {

@@ -86,7 +86,7 @@ struct RunState {
     /// The number of steps up to the first excused repetition of a job that needs no witness.
     first_repetition: Option<usize>,
     first_suggested_repetition: Option<usize>,
-    /// Whether the latest episode has ended a horizon before the first skip of the run.
+    /// Whether the current wait for a job has passed through a horizon before the first skip of the run.
     has_exact_horizon: bool,
     skips: Skips,
     has_spared_victim: bool,
@@ -144,12 +144,17 @@ impl RunState {
                 self.drift += i64::from(summary.episode.is_handling) * late;
                 if is_skip(*late) {
                     self.skips.note_skip(summary, entry.micros);
-                    if summary.episode.is_handling {
+                    let mut unacknowledged = summary.progress.unacknowledged_jobs();
+                    if summary.episode.is_handling || unacknowledged.next().is_some() {
                         self.delayed_jobs = summary.jobs;
                     }
                 }
             }
             Record::Horizon(_) => self.has_exact_horizon |= summary.is_exact(),
+            // The skipped day has brought a change, so a longer exact wait may bring the rest.
+            Record::Unmet(Some(_)) if !summary.is_exact() && summary.episode.overdue.is_none() => {
+                self.has_exact_horizon = false;
+            }
             Record::Ended(ending) if !summary.plans.is_empty() => {
                 self.skips.end_episode(ending, summary, entry.micros)
             }

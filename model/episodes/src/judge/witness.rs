@@ -145,8 +145,13 @@ impl Witnesses {
             let settling = i64::from(!is_loss) * FINAL_SETTLING.min(2 * (now - since));
             let mut plans = excerpt.plans(horizon, settling);
             let (own, earlier) = plans.split_last_mut().expect("a finding has an episode");
-            // Another run may recover the job later than any horizon, which only a skipped day can suggest.
-            own.timers.patience.take_if(|_| is_loss);
+            if is_loss {
+                // Another run may recover the job later than any horizon, which only a skipped day can suggest. If the
+                // original was a witness, its day has already suggested how long to wait.
+                let waited = finding.end.micros - summary.beginnings[last];
+                let is_witness = summary.plan().is_exact();
+                own.timers.patience = is_witness.then_some(horizon.max(2 * waited));
+            }
             if let Some(faulty) = earlier.iter_mut().rfind(|it| it.fault().is_some()) {
                 faulty.settling.micros += i64::from(finding.repeated_job.is_some()) * AFTERMATH;
             }

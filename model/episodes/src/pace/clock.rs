@@ -12,7 +12,7 @@ use crate::history::{Horizon, LossEvidence, Position, Summary};
 use crate::judge::Judge;
 use crate::plan::{Order, Plan};
 use crate::time::{
-    HOUR, LEAST_LATENESS, LONG_SETTLING, LOST_AFTER, MILLISECOND, SECOND, SETTLING,
+    HOUR, LEAST_LATENESS, LONG_SETTLING, LOST_AFTER, MILLISECOND, MINUTE, SECOND, SETTLING,
     allowed_lateness,
 };
 
@@ -56,15 +56,14 @@ fn lateness(quiet: i64, silent_timers: u32) -> i64 {
     for_quiet.max(for_silence)
 }
 
-/// Returns the first time from `time` on that is just after a full hour of UTC.
+/// Returns the first time from `time` on that is just after a multiple of `period` in UTC, such as a full hour.
 ///
 /// Timers that are late never carry the clock beyond that time. A scheduler in the manner of cron may skip a task
-/// whose time it has missed by a second, and would otherwise never run the task that recovers a job. Nearly all
-/// schedules include a full hour.
-fn full_hour(time: i64) -> i64 {
-    // The timer of such a task is due a little after the hour, because its program has read the clock earlier.
+/// whose time it has missed by a second, and would otherwise never run the task that recovers a job.
+fn next_stop(time: i64, period: i64) -> i64 {
+    // The timer of such a task is due a little after its time, because its program has read the clock earlier.
     const MARGIN: i64 = SECOND / 2;
-    time + (MARGIN - time).rem_euclid(HOUR)
+    time + (MARGIN - time).rem_euclid(period)
 }
 
 /// Iterates over those of `timers` for which the clock may advance from the time `now`.
@@ -139,10 +138,23 @@ impl Pace {
             0
         };
         let least = lateness(quiet, 0).max(hurry);
+        // Nearly all schedules include a full hour, but the day that decides a loss must meet every one.
+        let period = if self.is_in_deciding_day(judge) {
+            MINUTE
+        } else {
+            HOUR
+        };
         let jump = |timers: &[(usize, i64)]| {
             let timer = match exactness {
                 Some(exact) => exact.next_timers(situation, timers, is_silent),
-                None => self.next_timers(situation, timers, summary.plan(), least, allowed),
+                None => {
+                    let late = self.next_timers(situation, timers, summary.plan(), least, allowed);
+                    // A fault or a job that is still to come decides for itself how far the clock advances.
+                    late.map(|(first, at)| match situation.scheduled {
+                        Some(_) => (first, at),
+                        None => (first, at.min(next_stop(first, period))),
+                    })
+                }
             };
             let target = timer.map(|(_, at)| at);
             (timer, target.into_iter().chain(situation.scheduled).min())
@@ -213,11 +225,16 @@ impl Pace {
     /// Returns whether the next wait is a part of the *tail* of exact timers that follows the horizon and the skipped day of
     /// an unfinished job. A task that counts its polls may release only the jobs that are older than the horizon.
     fn needs_tail(&self, judge: &Judge, now: i64) -> bool {
+        self.is_in_deciding_day(judge)
+            && self.has_waited(now)
+            && self.episode.tail_micros < FLIGHT_MAX
+    }
+
+    /// Returns whether an exact episode has an unfinished job that has waited through a whole horizon of its own.
+    fn is_in_deciding_day(&self, judge: &Judge) -> bool {
         let summary = judge.summary();
         summary.plan().is_exact()
             && summary.episode.unmet.is_some()
-            && self.has_waited(now)
-            && self.episode.tail_micros < FLIGHT_MAX
             && judge.evidence_of_loss(self.episode.horizon) == Some(LossEvidence::Horizon)
     }
 
@@ -352,10 +369,7 @@ impl Pace {
             .iter()
             .map(|(_, due)| *due)
             .filter(|due| *due <= latest);
-        let at = gathered.fold(earliest, i64::max);
-        // A fault or a job that is still to come decides for itself how far the clock advances.
-        let hour = situation.scheduled.is_none().then(|| full_hour(first));
-        Some((first, hour.map_or(at, |hour| at.min(hour))))
+        Some((first, gathered.fold(earliest, i64::max)))
     }
 }
 

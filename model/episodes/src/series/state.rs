@@ -48,7 +48,7 @@ pub struct Series {
     /// The number of steps after which an episode of a sweep is given up, unless a job may be lost. Its point
     /// is then unknown.
     pub episode_steps: Option<u64>,
-    /// The number of steps that remain of the budget of the check. The backlogs take their share from it.
+    /// The number of steps that remain of the budget of the check. The measurement of a delay takes its share from it.
     pub budget_left: u64,
     /// The number of steps for which an episode continues after the allowance has run out, if one of its jobs is
     /// unfinished. Without them, the check could only say that this job may have been lost.

@@ -6,7 +6,7 @@ use rowlock_model::work;
 use super::state::{Halt, SeriesRun};
 use super::trials::{Start, Trial};
 use crate::catalog::simpler::with_skips;
-use crate::judge::{Judgment, Question, Suggestion, Unknown, without_faults};
+use crate::judge::{Judgment, Question, Suggestion, without_faults};
 use crate::time::simulated_time;
 
 /// A witness on which a pass depends may use the reserve divided by the first number, and any other by the second. The rest
@@ -101,9 +101,7 @@ impl SeriesRun<'_> {
             match judgment {
                 Judgment::Passed if summary.faults.len() < suggestion.excerpt.faults => continue,
                 Judgment::Passed => {}
-                Judgment::Unknown(reason)
-                    if reason.is_unfinished() || reason == Unknown::OutOfBudget =>
-                {
+                Judgment::Unknown(reason) if reason.is_cut_short() => {
                     if is_needed {
                         let steps = so_far.steps_for(wait).max(2 * so_far.steps);
                         self.profile.note_missing_steps(divisor * steps);
@@ -178,9 +176,7 @@ impl SeriesRun<'_> {
         let result = self.resolve(judgment);
         self.trials.close();
         match result {
-            Err(Halt::Unknown(reason))
-                if reason.is_unfinished() || reason == Unknown::OutOfBudget =>
-            {
+            Err(Halt::Unknown(reason)) if reason.is_cut_short() => {
                 let text = "a job that no fault had interrupted was handled twice, and it is unknown whether \
                             that also happens without a fault";
                 self.row(None)

@@ -76,12 +76,20 @@ impl Compared<'_> {
         matches!(values, (Form::Words(old), Form::Words(new)) if old.len() == 1 && new.len() == 1)
     }
 
+    /// Returns whether the column sets the job aside with a time that no run reaches.
+    fn is_postponed(&self) -> bool {
+        let Column {
+            at_handler, last, ..
+        } = self.column;
+        *last == Form::DistantTime || (*last == Form::LargeNumber && at_handler.is_time())
+    }
+
     /// Returns whether the new value does more than fill an empty column or raise a counter.
     fn is_transition(&self) -> bool {
         let column = self.column;
         column.is_claimed
             || (self.is_due && self.goal.is_some())
-            || column.last == Form::DistantTime
+            || self.is_postponed()
             || (column.at_handler != Form::Blank && !self.is_incremented())
     }
 }
@@ -119,16 +127,21 @@ impl<'a> Comparison<'a> {
         if self.any(Compared::awaits_final_state) {
             return Fate::Lost;
         }
+        let lost_unless_postponed = if self.any_news(|it| it.column.last == Form::LargeNumber) {
+            Fate::Unclear
+        } else {
+            Fate::Lost
+        };
         if self.any(Compared::has_running_state) {
             let is_state = |it: &Compared<'_>| {
                 it.is_switched()
-                    || it.column.last == Form::DistantTime
+                    || it.is_postponed()
                     || (it.column.is_claimed && !it.column.last.is_number())
             };
             return if self.any_news(is_state) {
                 Fate::Recorded
             } else {
-                Fate::Lost
+                lost_unless_postponed
             };
         }
         // Once a lease has expired, only the new value can keep the job from being claimed again.
@@ -141,7 +154,7 @@ impl<'a> Comparison<'a> {
         {
             Fate::Unclear
         } else {
-            Fate::Lost
+            lost_unless_postponed
         }
     }
 
@@ -189,17 +202,13 @@ impl Fate {
     ) -> Fate {
         let comparison = Comparison::new(row, success);
         let has_news = comparison.any(Compared::is_news);
+        let is_telling = comparison.any_news(|it| !it.column.last.is_number());
         match row.role {
             // A worker may count its errors in its own row, or delete that row when it exits.
-            Role::Referenced | Role::Borrowed => {
-                let is_telling = comparison.any_news(|it| !it.column.last.is_number());
-                match row.role {
-                    Role::Referenced if is_telling => Fate::Recorded,
-                    Role::Referenced if has_news => Fate::Unclear,
-                    _ if is_telling => Fate::Unclear,
-                    _ => Fate::Untouched,
-                }
-            }
+            Role::Referenced if is_telling => Fate::Recorded,
+            Role::Referenced if has_news => Fate::Unclear,
+            Role::Borrowed if is_telling => Fate::Unclear,
+            Role::Referenced | Role::Borrowed => Fate::Untouched,
             _ if has_news => comparison.weigh_news(),
             _ if !row.is_deleted => comparison.weigh_omissions(),
             _ if comparison.any(|it| it.column.is_new) => Fate::Acknowledged,

@@ -82,7 +82,7 @@ struct Identity<'a> {
     keys: BTreeSet<String>,
     /// The values with which the claim has filled empty columns of the job, such as its owner.
     references: Vec<&'a Value>,
-    /// Whether the workers have met an earlier job, and so have not inserted their own rows only now.
+    /// Whether an earlier job has run. If so, a row that is inserted now is not a worker's own row.
     has_predecessor: bool,
 }
 

@@ -235,6 +235,13 @@ fn a_job_that_keeps_its_running_state_is_lost() {
 }
 
 #[test]
+fn a_large_number_sets_a_job_aside_only_in_place_of_a_time() {
+    queue(STATUS, "job -")
+        .gives("unknown", &["job error=7300000000000000001"])
+        .gives(RECORDED, &["job due=9223372036854775807"]);
+}
+
+#[test]
 fn a_failed_state_need_not_be_in_a_column_of_the_claim() {
     for claim in [LEASE, "job owner=me", "job locked=now", ""] {
         let scripts = [

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use rowlock_model::Value;
 use rowlock_model::value::civil;
 
-use crate::time::{FINAL_SETTLING, HOUR, MILLISECOND, SECOND};
+use crate::time::{FINAL_SETTLING, HOUR, MILLISECOND, SECOND, YEAR};
 
 /// The least integer that is taken for a time. This is the number of seconds from 1970 to 2001.
 const EARLIEST_EPOCH: i64 = 1_000_000_000;
@@ -27,6 +27,8 @@ pub(super) enum Form {
     /// A time that a run does not reach while it waits for a retry. A queue can set a job aside with such a time,
     /// whereas a heartbeat writes one in the near future.
     DistantTime,
+    /// An integer that may be such a time, but lies so many years ahead that it may as well be a generated ID.
+    LargeNumber,
     Number(i64),
     Words(Vec<String>),
 }
@@ -48,6 +50,7 @@ impl Form {
         };
         match (value, &tokens(value)[..]) {
             (_, []) => Form::Blank,
+            (_, [Token::Word(word)]) if epoch(word) > Some(now + 10 * YEAR) => Form::LargeNumber,
             (_, [token]) if let Some(micros) = token.time() => of_time(micros),
             (Value::Int(number), _) => Form::Number(*number),
             (_, tokens) => Form::Words(tokens.iter().map(word).collect()),
@@ -55,7 +58,7 @@ impl Form {
     }
 
     pub(super) fn is_time(&self) -> bool {
-        matches!(self, Form::Time | Form::DistantTime)
+        matches!(self, Form::Time | Form::DistantTime | Form::LargeNumber)
     }
 
     pub(super) fn is_number(&self) -> bool {

@@ -111,7 +111,7 @@ impl<'a> Call<'a> {
             .map_or(&*self.statement.sql, |it| &it.sql)
     }
 
-    /// Returns its form. The [`pattern`] of the text that was sent is followed by that of the prepared statement. Only the
+    /// Returns the form of the call. The [`pattern`] of the text that was sent is followed by that of the prepared statement. Only the
     /// first has the constants of `EXECUTE set_state('done')`, and only the second has the SQL of `set_state`.
     fn form(&self, forms: &mut Forms<'a>, dialect: Dialect) -> Rc<Form> {
         let sent = forms.of(self.statement, dialect);

@@ -136,13 +136,13 @@ impl<'a> Narrator<'a> {
         let chain = target.map(|(chain, _)| chain);
         let written = chain.and_then(|chain| run.last_write(chain, usize::MAX));
         let since = written.and_then(|write| run.commit_of(write));
-        // After a transaction has written the row, it sees its own version, and the first part shows that.
         // The step in which each transaction has first written the row.
         let mut first_writes = BTreeMap::new();
         for at in chain.iter().flat_map(|chain| &run.chains[*chain].writes) {
             let write = &run.writes[*at];
             first_writes.entry(write.transaction).or_insert(write.step);
         }
+        // After a transaction has written the row, it sees its own version, and the first part shows that.
         let sees_own_write = |call: &Call<'_>| {
             let first = first_writes.get(&call.transaction);
             first.is_some_and(|step| *step < call.start)
