@@ -157,6 +157,9 @@ pub(crate) enum Trigger {
     /// The server has executed a statement of any worker, which has not got the reply. The number says
     /// how many statements are skipped first. If the workers send too few, the rule fires while they wait.
     DuringStatement(usize),
+    /// The workers wait, and the next timers of two of them fire together. The number says how many such meetings pass
+    /// first. Until then, the timers drift toward each other without a [skip](super::history::is_skip), as real ones do.
+    Meeting(usize),
     /// The producer has added all jobs of the plan.
     JobsAdded,
     /// A worker reports a job of the episode as handled.
@@ -404,7 +407,8 @@ impl Trigger {
         match self {
             Trigger::Statement { passes, .. }
             | Trigger::At { passes, .. }
-            | Trigger::DuringStatement(passes) => Some(passes),
+            | Trigger::DuringStatement(passes)
+            | Trigger::Meeting(passes) => Some(passes),
             _ => None,
         }
     }
@@ -527,6 +531,14 @@ impl Plan {
         })
     }
 
+    /// Returns whether workers start only after the jobs have been added.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let is_start = |rule: &Rule| matches!(rule.action, Action::Start(_));
+        self.rules
+            .iter()
+            .any(|rule| rule.trigger == Trigger::JobsAdded && is_start(rule))
+    }
+
     /// Returns whether no episode can follow this one in its run.
     pub(crate) fn ends_run(&self) -> bool {
         self.rules.iter().any(|rule| rule.action == Action::End)
@@ -541,7 +553,10 @@ impl Plan {
     pub(crate) fn exact(&self, patience: Option<i64>, settling: i64) -> Plan {
         let mut plan = self.clone();
         plan.timers.punctuality = Punctuality::Exact;
-        plan.timers.gathering = self.timers.gathering.min(LEAST_LATENESS);
+        // Before the first job of a backlog is taken, a gathering only stands for a slower start.
+        if !self.has_backlog() {
+            plan.timers.gathering = self.timers.gathering.min(LEAST_LATENESS);
+        }
         plan.timers.patience = patience.map(|micros| micros.min(YEAR));
         plan.settling = Settling {
             micros: settling.min(YEAR),
@@ -627,6 +642,7 @@ impl Plan {
             (Trigger::WithPreviousJob, _) if !rule.adds_job() => {
                 Err("only a job can follow `with-previous-job`")
             }
+            (Trigger::Meeting(_), _) if !rule.adds_job() => Err("only a job can follow `meeting`"),
             (_, Some(Injection::SlowReply)) if moment != Some(Moment::InFlight) => {
                 Err("a reply can be slow only while its statement is in flight")
             }

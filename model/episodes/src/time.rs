@@ -33,6 +33,9 @@ pub(crate) const LOST_AFTER: i64 = 24 * HOUR;
 /// lease of one day, even if timers fire late.
 pub(crate) const FINAL_SETTLING: i64 = LOST_AFTER + LONG_SETTLING;
 
+/// For how long timers are exact again after a horizon and its skipped day.
+pub(crate) const TAIL: i64 = 10 * MINUTE;
+
 /// The length of a fault that ends before the usual deadlines of a worker, such as a quick restart of the database.
 pub(crate) const BRIEF: i64 = 5 * SECOND;
 

@@ -321,7 +321,9 @@ impl<'a> Episodes<'a> {
             // The series that run ahead would fork or lack that news, and so take other steps than on one thread.
             self.second_thread.take();
         }
-        let is_cut_short = profile.has_late_violation() && !self.profile.has_late_violation();
+        let is_cut_short = profile.has_late_violation()
+            && !self.profile.has_late_violation()
+            && series.fault != Some(FaultKind::Delay);
         self.profile.adopt(series.fault, profile);
         finished.merge_details_into(&mut self.finished);
         self.finished.push(finished);

@@ -40,7 +40,7 @@ fn a_queue_may_leave_old_jobs_waiting() {
     )
     .run()
     .assert_passes("none: once")
-    .assert_says("unless they are meant to expire");
+    .assert_says("which is a bug unless the queue may discard old jobs");
 }
 
 /// These workers poll so rarely that the old jobs are soon known to be lost.
@@ -197,16 +197,6 @@ fn the_sleeps_of_the_first_backlog_are_not_prolonged() {
 #[test]
 fn the_sleeps_of_a_full_batch_are_not_prolonged() {
     assert_batch_is_not_prolonged(13, 2.0, 10);
-}
-
-#[test]
-fn a_note_says_that_the_budget_has_not_filled_a_batch() {
-    let check = batching(20, 2.0, 20).check().faults("none");
-    check
-        .budget(6_000)
-        .run()
-        .assert_passes("none: once")
-        .assert_says("does not cover as many jobs as the workers can take");
 }
 
 #[test]

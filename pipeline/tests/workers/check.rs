@@ -284,7 +284,8 @@ impl Check {
         let report = check(&scenario, &scenario.cases[0], &self.options);
         let text = render(&report, WIDTH, false);
         let steps = work::spent() - spent_before;
-        println!("{text}{steps} steps");
+        let reserve_steps = work::reserve_spent() - reserve_before;
+        println!("{text}{steps} steps, and {reserve_steps} from the reserve");
         for stage in report.exploration().iter().flat_map(|it| &it.counts.stages) {
             println!(
                 "  {}: {} + {}",
@@ -303,7 +304,7 @@ impl Check {
             notes: Vec::from_iter(report.result().iter().flat_map(|it| it.note_texts())).join("\n"),
             text,
             steps,
-            reserve_steps: work::reserve_spent() - reserve_before,
+            reserve_steps,
         }
     }
 
@@ -464,7 +465,8 @@ impl Report {
     pub(crate) fn assert_says_if_verbose(&self, text: &str) -> &Report {
         assert!(
             self.says_if_verbose(text),
-            "the verbose report lacks: {text}"
+            "the verbose report lacks: {text}\n{}",
+            self.verbose
         );
         assert!(!self.says(text), "the short report has: {text}");
         self

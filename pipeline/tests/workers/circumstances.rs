@@ -7,7 +7,7 @@ use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
 use crate::poller::{Idle, Poller, claim, finish, ids, lease, queue, run, sleep};
-use crate::recovery::exhaust_budget;
+use crate::recovery::exhaust_reserve;
 use crate::witnesses::renewing_by_name;
 
 /// Returns the check of a worker that claims up to `size` jobs for good, and forgets them after an error.
@@ -60,7 +60,7 @@ fn the_row_without_a_fault_is_unknown_if_its_full_batch_does_not_finish() {
         loop {
             let jobs = ids(db, &lease("1 hour", 10), &[]).await?;
             if jobs.len() == 10 {
-                exhaust_budget();
+                exhaust_reserve();
             }
             for job in jobs {
                 sleep(&process, 5.0).await;

@@ -212,10 +212,8 @@ fn a_job_that_overtakes_another_is_found_without_luck() {
 #[test]
 fn a_job_overtakes_another_although_the_polls_of_the_workers_are_apart() {
     const UNTESTED: &str = "could not let one job overtake another";
-    // The workers poll together only because a timer is five seconds late.
-    outbox(true, 5.0)
-        .run()
-        .assert_fails("none: unknown; delay: NEVER");
+    // The workers poll together only once their timers have drifted by five seconds.
+    outbox(true, 5.0).run().assert_fails("none: NEVER");
     let correct = || outbox(false, 5.0).with("allow_no_contention", true);
     correct()
         .run()

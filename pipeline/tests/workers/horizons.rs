@@ -63,15 +63,17 @@ fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
         .run()
         .assert_inconclusive("a job may have been lost")
         .assert_says("crash unknown")
-        .assert_says("simulated hours, but the budget sufficed to follow every poll only for")
+        .assert_says(
+            "while timers were late, but the budget sufficed to follow every poll only for",
+        )
         .assert_says("FAULT: crashes")
-        .assert_says("--budget 10000");
+        .assert_says("--budget 20000");
 }
 
 #[test]
 #[ignore = "long"]
 fn the_budget_that_an_undecided_loss_names_decides_it() {
-    busily_abandoning(10_000)
+    busily_abandoning(20_000)
         .run()
         .assert_fails("none: once; crash: NEVER")
         .assert_says("the job was still not handled after 24 simulated hours")
@@ -81,7 +83,7 @@ fn the_budget_that_an_undecided_loss_names_decides_it() {
 #[test]
 fn the_reserve_pays_for_the_horizon_of_a_check_without_a_table() {
     let check = abandoning(1.0).check().at_least_once().faults("crash");
-    let report = check.budget(4_000).run();
+    let report = check.budget(10_000).run();
     report
         .assert_says("violated: at least once")
         .assert_says("the job was still not finished after")
@@ -229,21 +231,21 @@ fn a_repetition_that_no_fault_explains_is_tried_without_faults() {
     check.run().assert_fails("none: TWICE; crash: twice");
 }
 
-/// Some drivers wake up ten times a second while they wait. An hour of that takes 72,000 steps.
+/// Some drivers wake up a hundred times a second while they wait. An hour of that takes 720,000 steps.
 #[test]
-fn timers_without_an_effect_take_only_a_part_of_the_horizon() {
+fn timers_without_an_effect_fire_only_ten_times_a_second_in_the_horizon() {
     let check = queue().workers(|process| {
         let ticker = process.clone();
         process.spawn(async move {
             loop {
-                sleep(&ticker, 0.1).await;
+                sleep(&ticker, 0.01).await;
             }
         });
         abandoning(5.0).main(process)
     });
     let report = check.sweep(Crash).budget(1).run();
     report.assert_fails("none: once; crash: NEVER");
-    assert!(report.steps() + report.reserve_steps < 36_000);
+    assert!(report.steps() + report.reserve_steps < 100_000);
 }
 
 /// The worker sleeps ten times between two polls, and releases all jobs after every 500 polls.

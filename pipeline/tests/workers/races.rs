@@ -50,7 +50,7 @@ fn listening_workers_find_several_jobs_at_once() {
         .budget(5_000)
         .run()
         .assert_fails("none: NEVER")
-        .assert_says_if_verbose("random run 1 of series 1");
+        .assert_says_if_verbose("random run 3 of series 1");
 }
 
 /// Runs a statement in a serializable transaction. Returns no ID after a serialization failure.

@@ -294,7 +294,7 @@ fn the_crash_in_the_test_of_one_worker_does_not_cure_another() {
     let report = check.sweep(Outage).run();
     report
         .assert_fails(STALLED)
-        .assert_says_if_verbose("found in random run 2 of");
+        .assert_says_if_verbose("found in random run 4 of");
 }
 
 /// After an outage, the worker only listens, and a notification makes it exit. The job of its test alone
@@ -431,10 +431,15 @@ fn a_handler_that_keeps_a_terminated_session_does_not_pass() {
 
 /// Uses up the budget, so that a test can choose the moment at which that happens.
 pub(crate) fn exhaust_budget() {
-    work::draw_on_reserve(true);
-    work::charge(10_000_000);
     work::draw_on_reserve(false);
     work::charge(100_000);
+}
+
+/// Like [`exhaust_budget`], and also uses up the reserve.
+pub(crate) fn exhaust_reserve() {
+    work::draw_on_reserve(true);
+    work::charge((u64::MAX / 2).saturating_sub(work::reserve_spent()));
+    exhaust_budget();
 }
 
 /// Checks workers of which only the holder of a lock works. The budget ends when a worker sees a job that

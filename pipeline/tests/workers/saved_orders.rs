@@ -131,6 +131,7 @@ fn an_episode_loses_its_job_until_the_bug_is_fixed() {
     order.assert_survives(&DELETES_FIRST, respelled);
 
     let fixed = Code {
+        find: "SELECT id FROM job WHERE NOT is_taken AND pg_try_advisory_lock(id) ORDER BY id LIMIT 1",
         steps: &[COUNT, HANDLE, DELETE],
         ..DELETES_FIRST
     };

@@ -8,7 +8,7 @@ use crate::check::{Check, Outcome, Report};
 use crate::poller::{
     DELETE, Poller, finish, ids, is_stopped_within, lease, queue, queue_with, run,
 };
-use crate::recovery::exhaust_budget;
+use crate::recovery::exhaust_reserve;
 
 const HAND_BACK: &str = "UPDATE job SET due = now() WHERE id = $1";
 
@@ -195,7 +195,7 @@ fn unregistering(polls: Option<u32>) -> Check {
                 sightings += 1;
             }
             if Some(sightings) == polls {
-                exhaust_budget();
+                exhaust_reserve();
             }
             is_stopped_within(&process, 20.0).await;
         }

@@ -13,7 +13,7 @@ use crate::poller::{
     DELETE, ENQUEUE_AND_NOTIFY, Idle, Poller, claim, finish, ids, lease, queue, queue_with,
     report_handled, run, sleep,
 };
-use crate::recovery::exhaust_budget;
+use crate::recovery::exhaust_reserve;
 
 const LATE_REPETITION: &str = "after Rowlock had let timers fire late";
 
@@ -679,8 +679,8 @@ fn a_violation_after_skipped_time_is_not_reported() {
 }
 
 /// Returns the check of a worker that discards its job if a sleep in the handler has lasted five seconds too long.
-/// Its claim changes no row, so that sleep is not exact. If it `ends_budget`, that happens when a sleep is on time.
-fn impatient(ends_budget: bool) -> Check {
+/// Its claim changes no row, so that sleep is not exact. If it `ends_reserve`, that happens when a sleep is on time.
+fn impatient(ends_reserve: bool) -> Check {
     let main = move |process: Process| async move {
         let db = &mut Connection::open(&process).await?;
         loop {
@@ -689,8 +689,8 @@ fn impatient(ends_budget: bool) -> Check {
                 sleep(&process, 30.0).await;
                 sleep(&process, 30.0).await;
                 if process.monotonic_clock().as_secs() < before + 65 {
-                    if ends_budget {
-                        exhaust_budget();
+                    if ends_reserve {
+                        exhaust_reserve();
                         sleep(&process, 1.0).await;
                     }
                     report_handled(&process, job);

@@ -95,11 +95,7 @@ impl Catalog {
 
 /// Returns the number of jobs that are waiting when the workers of `plan` start.
 pub(crate) fn waiting_jobs(plan: &Plan) -> usize {
-    let has_backlog = plan
-        .rules
-        .iter()
-        .any(|rule| rule.trigger == Trigger::JobsAdded && matches!(rule.action, Action::Start(_)));
-    if has_backlog { plan.jobs() } else { 0 }
+    if plan.has_backlog() { plan.jobs() } else { 0 }
 }
 
 /// Returns the note on an episode with `backlog` that could not be judged for this `reason`. Its jobs had

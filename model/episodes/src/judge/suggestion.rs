@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::fault::FaultKind;
 
-use super::witness::{Excerpt, with_starts};
+use super::witness::{Excerpt, OTHER_ORDERS, with_last, with_starts};
 use crate::history::{Ending, InjectedFault, JobState, Summary};
-use crate::plan::{Action, Plan};
+use crate::plan::{Action, Plan, Trigger};
 use crate::roster::Roster;
-use crate::time::{BRIEF, SETTLING};
+use crate::time::{BRIEF, LOST_AFTER, SETTLING, TAIL};
 
 /// What a witness must find out, in the order in which a series asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +124,21 @@ impl Suggestion {
                     .retain(|rule| rule.action != Action::ExemptFailedJob);
             }
         }
-        with_starts(plans, roster)
+        if self.question == Question::Rest {
+            plans[last].settling.micros = horizon.max(LOST_AFTER) + TAIL;
+        }
+        let mut runs = with_starts(plans, roster);
+        // The place of the fault, such as a heartbeat, may need another order, or workers that are busy for longer.
+        let first = runs[0].clone();
+        runs.extend((1..=OTHER_ORDERS).map(|nth| {
+            with_last(&first, |plan| {
+                plan.seed = plan.seed.wrapping_add(nth);
+                let job = Trigger::WithPreviousJob.then(Action::AddJob);
+                plan.rules
+                    .extend(vec![job; plan.jobs().min(1) * 2 * nth as usize]);
+            })
+        }));
+        runs
     }
 }
 

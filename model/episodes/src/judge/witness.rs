@@ -10,8 +10,8 @@ use crate::plan::{Action, Order, Plan, Trigger};
 use crate::roster::Roster;
 use crate::time::{FINAL_SETTLING, LEAST_LATENESS, SECOND, SHORT_SETTLING};
 
-/// The number of other random orders with which a witness tries to repeat a race.
-const OTHER_ORDERS: u64 = 4;
+/// The number of other random orders with which a witness tries to repeat a race, or to reach the place of its fault.
+pub(super) const OTHER_ORDERS: u64 = 4;
 
 /// The number of earlier faults that a witness tries alone, before it repeats the whole run.
 const SINGLE_FAULTS: usize = 3;
@@ -176,6 +176,9 @@ impl Witnesses {
         let shortest = exact[0].clone();
         let gathering = summary.plan().timers.gathering;
         let has_gathered = gathering > LEAST_LATENESS;
+        if has_gathered && !summary.plan().begins_run() {
+            exact.extend((0..OTHER_ORDERS).map(|nth| at_meeting(&shortest, nth)));
+        }
         if has_gathered || summary.plan().order != Order::Orderly {
             exact.extend((1..=OTHER_ORDERS).map(|nth| in_other_order(&shortest, nth, roster)));
         }
@@ -189,12 +192,22 @@ impl Witnesses {
     }
 }
 
-fn with_last(plans: &[Plan], change: impl FnOnce(&mut Plan)) -> Vec<Plan> {
+pub(super) fn with_last(plans: &[Plan], change: impl FnOnce(&mut Plan)) -> Vec<Plan> {
     let mut plans = plans.to_vec();
     if let Some(last) = plans.last_mut() {
         change(last);
     }
     plans
+}
+
+/// Returns `plans` with the `nth` random order in their last episode, whose jobs arrive when two workers wake up together.
+fn at_meeting(plans: &[Plan], nth: u64) -> Vec<Plan> {
+    with_last(plans, |plan| {
+        plan.seed = plan.seed.wrapping_add(nth);
+        if let Some(first) = plan.rules.iter_mut().find(|rule| rule.adds_job()) {
+            first.trigger = Trigger::Meeting(nth as usize);
+        }
+    })
 }
 
 /// Returns `plans` with the `nth` other random order in their last episode.

@@ -7,12 +7,12 @@
 
 use rowlock_model::fault::FaultKind;
 
-use super::{FLIGHT_MAX, Next, Pace, ServerTimers, Situation, is_long_quiet, punctual_steps};
+use super::{Next, Pace, ServerTimers, Situation, is_long_quiet, punctual_steps};
 use crate::history::{Horizon, LossEvidence, Position, Summary};
 use crate::judge::Judge;
 use crate::plan::{Order, Plan};
 use crate::time::{
-    HOUR, LEAST_LATENESS, LONG_SETTLING, LOST_AFTER, MILLISECOND, MINUTE, SECOND, SETTLING,
+    HOUR, LEAST_LATENESS, LONG_SETTLING, LOST_AFTER, MILLISECOND, MINUTE, SECOND, SETTLING, TAIL,
     allowed_lateness,
 };
 
@@ -75,6 +75,19 @@ fn pending(timers: &[(usize, i64)], now: i64) -> impl Iterator<Item = (usize, i6
     timers.filter(move |(_, due)| (1..=2 * LOST_AFTER).contains(&(due - now)))
 }
 
+impl Situation {
+    /// Returns whether the next timers of two processes fire together, or no two processes have timers that could.
+    pub(crate) fn is_meeting(&self) -> bool {
+        let timers = || pending(&self.timers, self.now);
+        let Some((leader, first)) = timers().min_by_key(|(_, due)| *due) else {
+            return true;
+        };
+        let others = timers().filter(|(process, _)| *process != leader);
+        let second = others.map(|(_, due)| due).min();
+        second.is_none_or(|due| due - first <= LEAST_LATENESS)
+    }
+}
+
 /// How exact timers fire.
 #[derive(Clone, Copy)]
 struct Exactness {
@@ -99,7 +112,12 @@ impl Exactness {
         let first = times()
             .chain(situation.is_busy.then_some(now + SECOND))
             .min()?;
-        let earliest = first.max(now + i64::from(is_silent) * self.silent_gap);
+        // One process keeps its rhythm, and the others fall behind until one of them meets it.
+        let steady = pending(timers, now).map(|(process, _)| process).max();
+        let is_drifting = situation.awaits_meeting
+            && !pending(timers, now).any(|(process, due)| due == first && Some(process) == steady);
+        let earliest = (first + i64::from(is_drifting) * LEAST_LATENESS)
+            .max(now + i64::from(is_silent) * self.silent_gap);
         let gathered = times().filter(|due| *due <= first + self.gathering);
         Some((first, gathered.fold(earliest, i64::max)))
     }
@@ -127,7 +145,7 @@ impl Pace {
         let is_silent = self.count_round(situation);
         self.episode.is_in_horizon = self.needs_horizon(judge, situation, quiet_from);
         self.episode.is_in_tail = self.needs_tail(judge, now);
-        let exactness = self.exactness(judge);
+        let exactness = self.exactness(judge, situation);
         let allowed = self.lateness_max(judge, situation, quiet_steps);
         // A hurried handler would outlast its lease. A new write may be the first step of a recovery, whose
         // other steps should follow soon.
@@ -138,12 +156,9 @@ impl Pace {
             0
         };
         let least = lateness(quiet, 0).max(hurry);
-        // Nearly all schedules include a full hour, but the day that decides a loss must meet every one.
-        let period = if self.is_in_deciding_day(judge) {
-            MINUTE
-        } else {
-            HOUR
-        };
+        // Nearly all schedules include a full hour, but a day that decides a result must meet every one.
+        let is_in_deciding_day = self.is_in_deciding_day(judge);
+        let period = if is_in_deciding_day { MINUTE } else { HOUR };
         let jump = |timers: &[(usize, i64)]| {
             let timer = match exactness {
                 Some(exact) => exact.next_timers(situation, timers, is_silent),
@@ -180,9 +195,15 @@ impl Pace {
                 Err(ending) => return Next::End(ending),
             },
         };
-        let late = timer.map_or(0, |(first, _)| until - first);
+        // Workers that have not touched their backlog yet could as well have started later.
+        let is_starting =
+            exactness.is_some() && summary.plan().has_backlog() && !summary.episode.is_handling;
+        let late = timer
+            .filter(|_| !is_starting)
+            .map_or(0, |(first, _)| until - first);
         let episode = &mut self.episode;
-        episode.exact_from = exactness.map(|_| (situation.steps, situation.spent));
+        episode.exact_from = (exactness.is_some() || is_in_deciding_day)
+            .then_some((situation.steps, situation.spent));
         if exactness.is_some() && summary.progress.has_job_in_flight() {
             episode.flight_micros += until - now;
         }
@@ -222,24 +243,25 @@ impl Pace {
         is_wanted && judge.evidence_of_loss(so_far).is_none()
     }
 
-    /// Returns whether the next wait is a part of the *tail* of exact timers that follows the horizon and the skipped day of
-    /// an unfinished job. A task that counts its polls may release only the jobs that are older than the horizon.
+    /// Returns whether the next wait is a part of the *tail* of exact timers that follows a horizon and its skipped
+    /// day. A task that counts its polls may release only the jobs that are older than the horizon.
     fn needs_tail(&self, judge: &Judge, now: i64) -> bool {
-        self.is_in_deciding_day(judge)
-            && self.has_waited(now)
-            && self.episode.tail_micros < FLIGHT_MAX
+        self.is_in_deciding_day(judge) && self.has_waited(now) && self.episode.tail_micros < TAIL
     }
 
-    /// Returns whether an exact episode has an unfinished job that has waited through a whole horizon of its own.
+    /// Returns whether an exact episode has had a whole horizon of its own, and goes on into the skipped day.
     fn is_in_deciding_day(&self, judge: &Judge) -> bool {
         let summary = judge.summary();
+        let so_far = self.episode.horizon;
         summary.plan().is_exact()
-            && summary.episode.unmet.is_some()
-            && judge.evidence_of_loss(self.episode.horizon) == Some(LossEvidence::Horizon)
+            && match summary.episode.unmet {
+                Some(_) => judge.evidence_of_loss(so_far) == Some(LossEvidence::Horizon),
+                None => so_far.is_complete(judge.patience()),
+            }
     }
 
     /// Returns `None` unless the next timers are exact.
-    fn exactness(&self, judge: &Judge) -> Option<Exactness> {
+    fn exactness(&self, judge: &Judge, situation: &Situation) -> Option<Exactness> {
         let summary = judge.summary();
         let plan = summary.plan();
         let protects_job = self.awaits_handler(summary)
@@ -252,7 +274,8 @@ impl Pace {
             });
         }
         let is_idle = plan.is_exact() && !summary.episode.is_handling;
-        let is_exact = self.episode.is_in_horizon || self.episode.is_in_tail;
+        let is_exact =
+            self.episode.is_in_horizon || self.episode.is_in_tail || situation.awaits_meeting;
         is_exact.then_some(Exactness {
             silent_gap: LEAST_LATENESS,
             gathering: if is_idle {

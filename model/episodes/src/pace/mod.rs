@@ -29,8 +29,7 @@ use super::time::{LOST_AFTER, SECOND, SETTLING};
 /// the timers of any other may be later than the maximum delay, in order to reach a distant time.
 const QUIET_STEPS_MAX: usize = 2_000;
 
-/// For how long the timers of an ordinary episode stay exact while they wait for the end of a handler. The tail of a horizon
-/// is as long.
+/// For how long the timers of an ordinary episode stay exact while they wait for the end of a handler.
 const FLIGHT_MAX: i64 = 600 * SECOND;
 
 /// How many events of an episode restart the wait at its end. Later events do not extend the
@@ -60,6 +59,8 @@ pub(crate) struct Situation {
     pub(crate) is_adding: bool,
     /// Whether a fault of the plan has not struck yet.
     pub(crate) awaits_fault: bool,
+    /// Whether the next job arrives at a [meeting](crate::plan::Trigger::Meeting).
+    pub(crate) awaits_meeting: bool,
     /// Whether the outage or the shutdown in progress requires timers to fire on time.
     pub(crate) needs_punctual_timers: bool,
 }
@@ -116,7 +117,7 @@ struct EpisodePace {
     /// The time for which timers have been exact because of a job in flight, since a job was last added, claimed for
     /// the first time or handled, or a fault has struck.
     flight_micros: i64,
-    /// The number of steps that the workers have taken with exact timers.
+    /// The number of steps that the workers have taken with exact timers, or in a day that decides a result.
     exact_steps: usize,
     /// The steps of the run and the spent steps of the budget at the last wait, if that wait had exact timers.
     exact_from: Option<(usize, u64)>,
@@ -277,7 +278,8 @@ impl Pace {
     }
 
     /// Returns the time at which to start a program again that has exited at the time `now` for lack of
-    /// work, as cron would. One such start falls into the last part of another worker's pause.
+    /// work, as cron would. One such start falls into the last part of another worker's pause, and one at the end of
+    /// a long wait of an exact episode.
     pub(crate) fn next_visit(&self, now: i64, summary: &Summary) -> i64 {
         let least = if summary.episode.unmet.is_some() {
             0
@@ -288,9 +290,12 @@ impl Pace {
         let in_pause = summary
             .ongoing(FaultKind::Delay)
             .map(|delay| delay.since + delay.fault.length - delay.fault.length / 8);
-        in_pause
-            .filter(|at| *at > now)
-            .map_or(due, |at| at.min(due))
+        let plan = summary.plan();
+        let at_end =
+            (plan.is_exact() && plan.settling.micros > SETTLING && summary.episode.unmet.is_none())
+                .then_some(self.episode.settling_since + plan.settling.micros);
+        let others = in_pause.into_iter().chain(at_end).filter(|at| *at > now);
+        others.fold(due, i64::min)
     }
 
     /// Returns whether a job is in flight, and timers have not been exact for that reason for too long.
@@ -305,7 +310,7 @@ impl Pace {
 }
 
 /// Returns for how many steps without progress `plan` requires timers to fire on time.
-fn punctual_steps(plan: &Plan) -> usize {
+pub(crate) fn punctual_steps(plan: &Plan) -> usize {
     usize::from(plan.timers.punctuality == Punctuality::Punctual) * QUIET_STEPS_MAX
 }
 

@@ -2,7 +2,7 @@
 
 use crate::history::Summary;
 use crate::plan::{Action, Plan, Rule, Trigger};
-use crate::time::{HOUR, SECOND, SETTLING};
+use crate::time::{HOUR, LOST_AFTER, SECOND, SETTLING};
 
 /// The time after which a worker that has ended, or a producer that has failed, starts again, as
 /// under a process manager.
@@ -40,6 +40,12 @@ impl Agenda {
     /// Returns the rule that adds the next job.
     pub(crate) fn next_job(&self) -> Option<&Rule> {
         self.rules.iter().find(|rule| rule.adds_job())
+    }
+
+    /// Returns whether the next job arrives at a [meeting](Trigger::Meeting).
+    pub(crate) fn awaits_meeting(&self) -> bool {
+        self.next_job()
+            .is_some_and(|rule| matches!(rule.trigger, Trigger::Meeting(_)))
     }
 
     /// Lets the producer try again to add the job at which it has failed, before any other job.
@@ -102,6 +108,7 @@ impl Agenda {
                 Some(episode.since + SETTLING)
             }
             Trigger::Poll { .. } => Some(episode.since + POLL_PATIENCE),
+            Trigger::Meeting(_) => Some(episode.since + LOST_AFTER),
             Trigger::JobsAdded => has_added_jobs.then_some(episode.last_arrival),
             Trigger::JobWaiting(micros) => {
                 (episode.unmet.is_some() || !has_added_jobs).then_some(episode.since + micros)

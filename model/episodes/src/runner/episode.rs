@@ -10,7 +10,7 @@ use rowlock_model::work;
 use super::account::{Account, Cost};
 use super::state::{Episode, Stop, Target};
 use crate::history::{Ending, Record};
-use crate::pace::{Next, Situation};
+use crate::pace::{Next, Situation, punctual_steps};
 use crate::plan::{Order, PlaceKind, Trigger};
 use rowlock_testbed::StepKind;
 
@@ -38,6 +38,7 @@ impl Episode<'_> {
     /// [exact timers](crate::pace::Pace::exact_steps).
     pub(super) fn run(mut self, steps_max: usize, account: &Account) -> Result<Infallible, Stop> {
         let first = self.steps();
+        let steps_max = steps_max.saturating_add(punctual_steps(self.plan));
         let mut cost = Cost::default();
         self.record(Record::Began(Box::new(self.plan.clone())));
         // The step that has ended the previous episode may have closed a cycle.
@@ -270,6 +271,9 @@ impl Episode<'_> {
         }
         self.check_end()?;
         let situation = self.situation(now, is_busy);
+        if situation.awaits_meeting && situation.is_meeting() && self.fire_at_meeting()? {
+            return Ok(());
+        }
         let last_sites = &self.run.last_sites;
         let site_of = |connection: Option<usize>| *last_sites.get(&connection?)?;
         let server_timer = &mut |limit, ignored: &[Option<u64>]| {
@@ -323,6 +327,7 @@ impl Episode<'_> {
             scheduled: scheduled.into_iter().flatten().min(),
             is_adding: self.run.producer.is_some() && !can_add_job,
             awaits_fault: self.agenda.rules().iter().any(|r| r.fault().is_some()),
+            awaits_meeting: self.agenda.awaits_meeting(),
             needs_punctual_timers: self.needs_punctual_timers(),
         }
     }

@@ -71,6 +71,14 @@ impl Episode<'_> {
             .take_due(now, self.judge.summary(), can_add_job, is_wanted)
     }
 
+    /// Counts a [meeting](Trigger::Meeting), and adds the job that waits for it. Returns whether there was one.
+    pub(super) fn fire_at_meeting(&mut self) -> Result<bool, Stop> {
+        match self.take_rule(|_, rule| matches!(rule.trigger, Trigger::Meeting(_))) {
+            Some(rule) => self.perform(rule, None),
+            None => Ok(false),
+        }
+    }
+
     /// Ends the episode with a lost job, unless a rule tries to rescue that job.
     pub(super) fn fire_at_loss(&mut self, lost: LostJob) -> Result<(), Stop> {
         let rule = self.take_rule(|episode, rule| {

@@ -50,8 +50,8 @@ impl SeriesRun<'_> {
                     self.note_unwitnessed(None, "a run with late timers has a violation");
                 }
                 // The row has its counterexample already, so this series can go on to fill its own.
-                if self.series.fault != Some(FaultKind::Delay)
-                    && self.profile.has_late_violation.replace(true)
+                if self.profile.has_late_violation.replace(true)
+                    && self.series.fault != Some(FaultKind::Delay)
                 {
                     return Ok(());
                 }

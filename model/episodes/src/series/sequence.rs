@@ -57,7 +57,12 @@ impl SeriesRun<'_> {
             .generator
             .borrow()
             .has_run(|run| run.start == Start::OnBacklog);
-        if self.series.fault.is_none() && self.trials.judge.roster().has_contract && !has_backlogs {
+        let has_followed_job = self.profile.habits.get().is_some();
+        if self.series.fault.is_none()
+            && self.trials.judge.roster().has_contract
+            && has_followed_job
+            && !has_backlogs
+        {
             self.test_backlogs()?;
         }
         Ok(())

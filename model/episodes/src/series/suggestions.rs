@@ -18,6 +18,8 @@ enum Miss {
     /// Its fault has not struck.
     Unreached,
     Unfinished,
+    /// The job was repeated only in the skipped day of the witness, which is a new suggestion.
+    Superseded,
 }
 
 impl SeriesRun<'_> {
@@ -28,32 +30,20 @@ impl SeriesRun<'_> {
     pub(super) fn decide_suggestions(&mut self) -> Result<(), Halt> {
         self.test_workers_alone()?;
         self.keep_repetition()?;
-        let mut all = self.trials.judge.suggestions.clone();
-        all.retain(|it| it.kind == self.series.fault);
-        // A pass depends on these, so they come first. A repetition among them saves the witness of a recovery.
-        let is_needed = |it: &Suggestion| {
-            it.question == Question::Recovery
-                || it.kind.is_none()
-                || all.iter().any(|other| it.implies(other))
-        };
-        let mut all = Vec::from_iter(all.iter().map(|it| (is_needed(it), it.clone())));
-        all.sort_by_key(|(is_needed, it)| (!is_needed, it.question, it.excerpt.micros()));
         let mut missed = Vec::new();
-        for (is_needed, suggestion) in all {
-            if self.trials.judge.witnessed.covers(&suggestion) {
-                continue;
-            }
+        // The skipped day of a witness can add a suggestion. One that is open stays in the list, in case the series halts.
+        while let Some((at, is_needed)) = self.next_suggestion() {
             let start = work::done();
-            match self.witness(&suggestion, is_needed)? {
-                None => self
-                    .trials
-                    .judge
-                    .witnessed
-                    .add(&suggestion, work::done() - start),
+            let miss = self.witness(&self.trials.judge.suggestions[at].clone(), is_needed)?;
+            let suggestion = self.trials.judge.suggestions.remove(at);
+            let witnessed = &mut self.trials.judge.witnessed;
+            match miss {
+                None => witnessed.add(&suggestion, work::done() - start),
                 Some(Miss::Unreached) => missed.push(suggestion),
+                Some(Miss::Superseded) => witnessed.give_up(&suggestion),
                 Some(Miss::Unfinished) => {
+                    witnessed.give_up(&suggestion);
                     self.note_undecided(&suggestion);
-                    self.trials.judge.witnessed.give_up(&suggestion);
                 }
             }
         }
@@ -65,6 +55,28 @@ impl SeriesRun<'_> {
         self.trials.judge.suggestions = missed;
         self.note_open_suggestions();
         Ok(())
+    }
+
+    /// Returns the position of the open suggestion to decide next, and whether a pass depends on it. Those come first, and
+    /// include a repetition that saves the witness of a recovery.
+    fn next_suggestion(&self) -> Option<(usize, bool)> {
+        let judge = &self.trials.judge;
+        let is_open = |it: &Suggestion| it.kind == self.series.fault && !judge.witnessed.covers(it);
+        let open = || {
+            judge
+                .suggestions
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| is_open(it))
+        };
+        let is_needed = |it: &Suggestion| {
+            it.question == Question::Recovery
+                || it.kind.is_none()
+                || open().any(|(_, other)| it.implies(other))
+        };
+        let (at, next) =
+            open().min_by_key(|(_, it)| (!is_needed(it), it.question, it.excerpt.micros()))?;
+        Some((at, is_needed(next)))
     }
 
     /// Gives the row of the series a note for each suggestion that is left.
@@ -117,6 +129,10 @@ impl SeriesRun<'_> {
             if self.trials.judge.first_repetition().is_some() {
                 self.illustrate_repetition()?;
             } else if suggestion.question == Question::Rest {
+                if self.trials.judge.has_repetition() {
+                    self.keep_repetition()?;
+                    return Ok(Some(Miss::Superseded));
+                }
                 self.gaps.horizon = Some(so_far);
             }
             return Ok(None);

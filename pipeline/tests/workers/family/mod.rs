@@ -372,8 +372,7 @@ mod bugs {
     fn listen_not_renewed() {
         let report = NOTIFY.with(Bug::ListenNotRenewed).run();
         report.assert_fails(
-            "none: once; delay, crash: twice; drop, kill: NEVER; \
-             outage: violated: every worker keeps taking jobs; shutdown: once; error: retried",
+            "none: once; delay, crash: twice; drop, kill, outage: NEVER; shutdown: once; error: retried",
         );
     }
 

@@ -86,7 +86,7 @@ fn only_witnesses_that_pass_clear_the_row_of_a_finding() {
     let violate = |history: Script| conclusions(history.end(Ending::Violated(stated("limit"))));
     assert_eq!(
         violate(first_job().skip()),
-        ["moved", "moved, open", "moved, open", "moved, open"]
+        ["moved", "moved", "moved, open", "moved, open"]
     );
     assert_eq!(
         violate(first_job().skip_day()),
