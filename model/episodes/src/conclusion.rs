@@ -63,7 +63,7 @@ pub(crate) fn conclude(
     };
     // A violation in another row has ended the series before its witnesses. The first series is then repeated.
     let is_repeated =
-        series.fault.is_none() && series.is_essential() && run.profile.has_late_violation();
+        series.fault.is_none() && series.is_essential() && profile.has_late_violation();
     if row != series.fault && row.is_some() && !is_repeated {
         run.note_open_suggestions();
     }
