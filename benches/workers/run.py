@@ -202,7 +202,7 @@ def summarize(name: str, output: Output) -> Result:
     result = {
         "exit": output.code,
         "verdict": case["verdict"] + (f": {case['property']}" if "property" in case else ""),
-        "steps": counts.get("steps", counts.get("transitions", 0)),
+        "steps": counts.get("steps", counts.get("transitions", 0)) + counts.get("reserve_steps", 0),
         "cpu": round(output.cpu, 1),
         "notes": len(case.get("notes", [])),
         "report": digest(text_report(output)),

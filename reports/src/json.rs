@@ -352,6 +352,9 @@ struct CountsObject {
     /// The steps of its budget that a check of programs has used.
     #[serde(skip_serializing_if = "Option::is_none")]
     steps: Option<u64>,
+    /// The further steps that it has drawn from its reserve.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reserve_steps: Option<u64>,
     /// A decimal number, or `infinite`.
     #[serde(skip_serializing_if = "Option::is_none")]
     interleavings: Option<String>,
@@ -480,6 +483,8 @@ pub fn case(result: &CaseResult, is_verbose: bool) -> String {
             executions: e.counts.executions,
             waits: e.counts.waits,
             steps: Some(e.counts.steps).filter(|steps| *steps > 0),
+            reserve_steps: Some(e.counts.stages.iter().map(|it| it.reserve_steps).sum())
+                .filter(|steps| *steps > 0),
             interleavings: e.counts.interleavings.map(interleavings),
         }),
     })

@@ -61,10 +61,8 @@ pub(crate) fn conclude(
         }
         _ => series.fault,
     };
-    // A violation in another row has ended the series before its witnesses. The first series is then repeated.
-    let is_repeated =
-        series.fault.is_none() && series.is_essential() && profile.has_late_violation();
-    if row != series.fault && row.is_some() && !is_repeated {
+    // A violation in another row has ended the series before its witnesses.
+    if row != series.fault && row.is_some() {
         run.note_open_suggestions();
     }
     // The runs of the shrinker must not count.
@@ -262,7 +260,7 @@ fn unfinished_text(reason: &Unknown, steps_max: usize) -> String {
              check whether a worker retries without end or polls without sleeping, or else \
              raise `--max-depth`"
         ),
-        Unknown::Uncontrolled(Control::Witness) => {
+        Unknown::Uncontrolled(Control::WithoutSkips) => {
             "a property was violated after Rowlock had let timers fire late, and the \
              budget has run out before it was known whether that also happens with \
              timers on time; raise the budget, or let the workers poll less often"

@@ -73,7 +73,7 @@ while True:
         time.sleep(handler)
         if "forgetful" not in sys.argv:
             db.execute("DELETE FROM job WHERE id = ?", [job])
-    time.sleep(1)
+    time.sleep(max(1, lease / 100))
 """
 
 

@@ -235,17 +235,8 @@ impl JobProgress {
 
     /// Returns whether a job is unfinished, and the rows of all such jobs have been deleted without a possible copy.
     pub(crate) fn are_unfinished_jobs_deleted(&self) -> bool {
-        self.unfinished().next().is_some()
-            && !self.unfinished().any(|(job, _)| self.may_exist(*job))
-    }
-
-    /// Returns whether there has been a job, and the rows of all jobs have been deleted without a possible copy.
-    pub(crate) fn are_all_jobs_deleted(&self) -> bool {
-        !self.jobs.is_empty() && !self.jobs.keys().any(|job| self.may_exist(*job))
-    }
-
-    fn may_exist(&self, job: u32) -> bool {
-        self.rows.has_row(job) || self.rows.may_have_copy(job)
+        let may_exist = |job: u32| self.rows.has_row(job) || self.rows.may_have_copy(job);
+        self.unfinished().next().is_some() && !self.unfinished().any(|(job, _)| may_exist(*job))
     }
 
     /// Returns the states of the unfinished jobs. If none of them has a known row, they share the default state.

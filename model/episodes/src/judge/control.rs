@@ -41,7 +41,7 @@ impl Testimony {
     pub(crate) fn of(judgment: Judgment) -> Result<Option<Testimony>, Judgment> {
         match judgment {
             Judgment::Unknown(Unknown::OutOfBudget | Unknown::Unfinished(_)) => Ok(Some(
-                Testimony::Unfinished(Unknown::Uncontrolled(Control::Witness)),
+                Testimony::Unfinished(Unknown::Uncontrolled(Control::WithoutSkips)),
             )),
             Judgment::Unknown(reason) => Ok(reason
                 .is_unfinished()
@@ -55,10 +55,10 @@ impl Testimony {
     pub(crate) fn conclude(self, finding: Box<Finding>) -> ControlResult {
         // Only chance may have kept the witnesses from a race, unless a late timer explains the repetition.
         let may_be_race = finding.fault.is_none() && !finding.is_tolerable_delay;
-        // A finding that stands in the row `delay` is not lost if the witnesses have missed its race.
-        let would_be_lost = may_be_race && !finding.is_within_delay;
+        // A finding that stands in the row `delay` still fails the check if the witnesses have missed its race.
+        let would_pass = may_be_race && !finding.is_within_delay;
         let doubt = match self {
-            Testimony::Passed { has_gathered } if !(has_gathered && would_be_lost) => None,
+            Testimony::Passed { has_gathered } if !(has_gathered && would_pass) => None,
             Testimony::Passed { .. } | Testimony::NeedsGathering => {
                 Some(Unknown::NeedsGathering(finding.fault))
             }

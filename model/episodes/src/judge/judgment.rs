@@ -20,7 +20,7 @@ pub(crate) enum Judgment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Control {
     /// No time is skipped. See [`Witnesses`](super::Witnesses).
-    Witness,
+    WithoutSkips,
     /// No episode has a fault.
     WithoutFaults,
     /// The second of two faults that have lost a job strikes at the end of the handler, which has this place. The history

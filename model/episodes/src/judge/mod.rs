@@ -144,10 +144,9 @@ impl RunState {
                 self.drift += i64::from(summary.episode.is_handling) * late;
                 if is_skip(*late) {
                     self.skips.note_skip(summary, entry.micros);
-                    let mut unacknowledged = summary.progress.unacknowledged_jobs();
-                    if summary.episode.is_handling || unacknowledged.next().is_some() {
-                        self.delayed_jobs = summary.jobs;
-                    }
+                    let handled = summary.episode.is_handling.then_some(summary.jobs);
+                    let last = handled.or(summary.progress.unacknowledged_jobs().max());
+                    self.delayed_jobs = self.delayed_jobs.max(last.unwrap_or(0));
                 }
             }
             Record::Horizon(_) => self.has_exact_horizon |= summary.is_exact(),
@@ -454,7 +453,7 @@ impl Judge {
         } else if self.is_evidence(end.lateness) {
             Judgment::Violated(finding)
         } else {
-            Judgment::NeedsControl(Control::Witness, finding)
+            Judgment::NeedsControl(Control::WithoutSkips, finding)
         }
     }
 
@@ -465,7 +464,7 @@ impl Judge {
         finding.repeated_job = Some(job);
         finding.is_tolerable_delay = job <= self.run.delayed_jobs || has_drifted;
         if is_skip(end.lateness) || has_drifted {
-            Judgment::NeedsControl(Control::Witness, finding)
+            Judgment::NeedsControl(Control::WithoutSkips, finding)
         } else {
             Judgment::Violated(finding)
         }
@@ -489,7 +488,7 @@ impl Judge {
         } else if lost.evidence.is_none() && has_own_horizon {
             Unknown::SuspectedLoss(property).into()
         } else if lost.evidence.is_none() || !is_evidence {
-            Judgment::NeedsControl(Control::Witness, finding)
+            Judgment::NeedsControl(Control::WithoutSkips, finding)
         } else if summary.has_stopped_workers() {
             Judgment::NeedsControl(Control::WithoutFaults, finding)
         } else if let Some(handler) = self.handler.filter(|_| summary.own_faults().len() > 1) {

@@ -99,7 +99,7 @@ impl Suggestion {
     /// remembers the fault, nothing tells a job that was handled from one that was not.
     pub(crate) fn implies(&self, other: &Suggestion) -> bool {
         let is_shown = |(subject, _): &(Subject, i64)| {
-            !subject.is_remembered && self.subjects.iter().any(|(own, _)| own == subject)
+            !subject.is_remembered && self.subjects.iter().any(|(shown, _)| shown == subject)
         };
         (self.question, other.question) == (Question::Repetition, Question::Recovery)
             && other.subjects.iter().all(is_shown)

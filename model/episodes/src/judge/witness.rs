@@ -173,7 +173,10 @@ impl Witnesses {
                 .into_iter()
                 .map(|at| plans(vec![at, first, last], since)),
         );
-        let shortest = exact[0].clone();
+        // A race shows soon, so the further orders need not wait as long as a skip may have suggested.
+        let shortest = with_last(&exact[0], |plan| {
+            plan.settling.micros = plan.settling.micros.min(horizon)
+        });
         let gathering = summary.plan().timers.gathering;
         let has_gathered = gathering > LEAST_LATENESS;
         if has_gathered && !summary.plan().begins_run() {

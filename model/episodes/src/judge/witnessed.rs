@@ -6,6 +6,7 @@ use rowlock_model::fault::FaultKind;
 
 use super::suggestion::{Question, Subject, Suggestion};
 use crate::history::JobState;
+use crate::time::HOUR;
 
 /// The number of steps from which the result of a witness also serves the other kinds of faults, if no worker can remember
 /// the fault. Each kind repeats a cheaper one, so that their series can run side by side.
@@ -51,7 +52,9 @@ impl Witnessed {
                     let longest = known.max(shared.filter(|_| !subject.is_remembered));
                     longest.is_some_and(|micros| *waited <= micros.saturating_mul(2))
                 }
-                Question::Repetition => known.is_some(),
+                Question::Repetition => {
+                    known.is_some_and(|micros| *waited <= micros.saturating_mul(2).max(HOUR))
+                }
                 Question::Rest => known.is_some() || self.is_dormant(&subject.state, true),
             }
         })

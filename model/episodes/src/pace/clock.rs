@@ -157,7 +157,12 @@ impl Pace {
         };
         let least = lateness(quiet, 0).max(hurry);
         // Nearly all schedules include a full hour, but a day that decides a result must meet every one.
-        let is_in_deciding_day = self.is_in_deciding_day(judge);
+        // A loss after a delay has no witness, so its own day decides it.
+        let is_in_deciding_day = self.is_in_deciding_day(judge)
+            || (summary.episode.unmet.is_some()
+                && situation.scheduled.is_none()
+                && !summary.faults.is_empty()
+                && judge.needs_own_horizon(self.lost_since(quiet_from)));
         let period = if is_in_deciding_day { MINUTE } else { HOUR };
         let jump = |timers: &[(usize, i64)]| {
             let timer = match exactness {
@@ -195,9 +200,7 @@ impl Pace {
                 Err(ending) => return Next::End(ending),
             },
         };
-        // Workers that have not touched their backlog yet could as well have started later.
-        let is_starting =
-            exactness.is_some() && summary.plan().has_backlog() && !summary.episode.is_handling;
+        let is_starting = exactness.is_some() && self.is_starting(judge);
         let late = timer
             .filter(|_| !is_starting)
             .map_or(0, |(first, _)| until - first);
@@ -260,6 +263,16 @@ impl Pace {
             }
     }
 
+    /// Returns whether no worker can have touched a job of the backlog yet. A late timer then only stands for a later start.
+    fn is_starting(&self, judge: &Judge) -> bool {
+        let summary = judge.summary();
+        let is_on_path =
+            |site: &u64| judge.path.is_empty() || judge.path.iter().any(|it| it.site == *site);
+        summary.plan().has_backlog()
+            && !summary.episode.is_handling
+            && !self.episode.fruitful.iter().any(is_on_path)
+    }
+
     /// Returns `None` unless the next timers are exact.
     fn exactness(&self, judge: &Judge, situation: &Situation) -> Option<Exactness> {
         let summary = judge.summary();
@@ -273,7 +286,9 @@ impl Pace {
                 gathering: 0,
             });
         }
-        let is_idle = plan.is_exact() && !summary.episode.is_handling;
+        let is_idle = plan.is_exact()
+            && !summary.episode.is_handling
+            && (!plan.has_backlog() || self.is_starting(judge));
         let is_exact =
             self.episode.is_in_horizon || self.episode.is_in_tail || situation.awaits_meeting;
         is_exact.then_some(Exactness {

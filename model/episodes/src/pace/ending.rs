@@ -87,12 +87,7 @@ impl Pace {
         let settling = plan.settling.micros.max(least);
         let is_shown = plan.settling.ends_at_repetition && judge.has_repetition();
         if plan.is_exact() {
-            return match is_shown {
-                true => SHORT_SETTLING,
-                // Only a worker that has taken such a job already can handle it again.
-                false if summary.progress.are_all_jobs_deleted() => settling.min(judge.horizon()),
-                false => settling,
-            };
+            return if is_shown { SHORT_SETTLING } else { settling };
         }
         let steps_max = if settling > LONG_SETTLING {
             QUIET_STEPS_MAX

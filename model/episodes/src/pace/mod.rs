@@ -112,6 +112,8 @@ struct EpisodePace {
     /// A job can be claimed or abandoned without any event, so the counterexample for a lost job is
     /// shown up to this point. Heartbeats repeat the same statements, and therefore do not move it.
     last_change: Option<Position>,
+    /// The digests of the statements that have returned or changed rows.
+    fruitful: BTreeSet<u64>,
     /// Whether a worker has reported an event or changed rows.
     has_worked: bool,
     /// The time for which timers have been exact because of a job in flight, since a job was last added, claimed for
@@ -119,7 +121,7 @@ struct EpisodePace {
     flight_micros: i64,
     /// The number of steps that the workers have taken with exact timers, or in a day that decides a result.
     exact_steps: usize,
-    /// The steps of the run and the spent steps of the budget at the last wait, if that wait had exact timers.
+    /// The steps of the run and the spent steps of the budget at the last wait, if that wait counts toward `exact_steps`.
     exact_from: Option<(usize, u64)>,
     /// The workers that have sent a request or reported an event since the last wait.
     active: BTreeSet<usize>,
@@ -196,6 +198,9 @@ impl Pace {
                     self.episode.has_new_writer |= self.lull.writers.insert(*statement);
                 }
             }
+            Record::Rows { site, .. } => {
+                self.episode.fruitful.insert(*site);
+            }
             Record::SilentTimer { worker } => {
                 *self.lull.silent_timers.entry(*worker).or_default() += 1;
             }
@@ -250,13 +255,13 @@ impl Pace {
         }
     }
 
-    /// Returns the number of steps that the episode has taken with exact timers. The length of those periods is
-    /// limited in simulated time, so they do not count toward the limit on the steps of an episode.
+    /// Returns the number of steps that the episode has taken with exact timers, or in a day that decides a result. The
+    /// length of those periods is limited in simulated time, so they do not count toward the limit on the steps of an episode.
     pub(crate) fn exact_steps(&self) -> usize {
         self.episode.exact_steps
     }
 
-    /// Returns whether the timers of the current round have fired exactly on time.
+    /// Returns whether the current round counts toward the [`exact_steps`](Self::exact_steps).
     pub(crate) fn is_exact(&self) -> bool {
         self.episode.exact_from.is_some()
     }

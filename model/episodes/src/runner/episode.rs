@@ -23,6 +23,9 @@ const BUSY_STEPS: (usize, usize) = (500, 20);
 /// first points at which it can be interrupted.
 const PREEMPTION_POINT_MAX: usize = 8;
 
+/// The number of steps after which a rule stops waiting for a [meeting](Trigger::Meeting). Timers with a fixed rate do not drift.
+const MEETING_STEPS_MAX: usize = 5_000;
+
 /// The steps between two waits.
 #[derive(Default)]
 struct Round {
@@ -271,7 +274,8 @@ impl Episode<'_> {
         }
         self.check_end()?;
         let situation = self.situation(now, is_busy);
-        if situation.awaits_meeting && situation.is_meeting() && self.fire_at_meeting()? {
+        let is_due = || situation.is_meeting() || self.run.pace.exact_steps() > MEETING_STEPS_MAX;
+        if situation.awaits_meeting && is_due() && self.fire_at_meeting()? {
             return Ok(());
         }
         let last_sites = &self.run.last_sites;

@@ -34,7 +34,7 @@ impl SeriesRun<'_> {
             }
             Judgment::Unknown(reason) => return Err(Halt::Unknown(reason)),
             Judgment::Violated(finding) => return Err(Halt::Failed(self.failure(finding))),
-            Judgment::NeedsControl(Control::Witness, _) if self.series.is_tentative => {
+            Judgment::NeedsControl(Control::WithoutSkips, _) if self.series.is_tentative => {
                 return Err(Halt::Stopped(
                     "a property may have been violated".to_owned(),
                 ));
@@ -54,6 +54,11 @@ impl SeriesRun<'_> {
                     && self.series.fault != Some(FaultKind::Delay)
                 {
                     return Ok(());
+                }
+                // The first series is now repeated, and decides its suggestions then.
+                if self.series.fault.is_none() && self.series.is_essential() {
+                    self.trials.judge.end_run();
+                    self.trials.judge.suggestions.clear();
                 }
                 failure.finding.fault = Some(FaultKind::Delay);
             }
@@ -76,7 +81,7 @@ impl SeriesRun<'_> {
         let (end, original) = failure.history.latest();
         let finding = failure.finding.clone();
         Ok(match control {
-            Control::Witness => {
+            Control::WithoutSkips => {
                 let judge = &self.trials.judge;
                 let witnesses = Witnesses::of(
                     &finding,

@@ -154,8 +154,8 @@ impl WorkerProfile {
             || (copy.has_late_violation() && !self.has_late_violation())
     }
 
-    /// Returns whether late timers have caused a violation in a series of another row than `delay`. That series has ended
-    /// there. A later one continues after such a violation.
+    /// Returns whether late timers have caused a violation. The first series that has one ends there, and a later one
+    /// continues unless it is for the row `delay`.
     pub fn has_late_violation(&self) -> bool {
         self.has_late_violation.get()
     }

@@ -18,6 +18,16 @@ enum Outcome {
     Rejected,
 }
 
+fn is_internal(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Testbed {
+            is_internal: true,
+            ..
+        }
+    )
+}
+
 impl Failure {
     fn as_original(&self) -> Original<'_> {
         Original {
@@ -54,9 +64,12 @@ impl SeriesRun<'_> {
             },
             None => false,
         };
-        // Each candidate for a job that only a skip recovers would need a whole horizon.
-        let has_patience = found.history.summary().plan().timers.patience.is_some();
-        let is_costly = has_patience && found.finding.wait_micros.is_some();
+        // Each candidate would follow every poll for as long as this witness has.
+        let summary = found.history.summary();
+        let is_costly = match found.finding.wait_micros {
+            Some(_) => summary.plan().timers.patience.is_some(),
+            None => with_skips(summary, found.steps.len()).is_some(),
+        };
         for pass in PASSES.into_iter().filter(|_| !is_costly) {
             let candidates = pass(found.as_original());
             found = self.first_accepted(candidates, &found)?.unwrap_or(found);
@@ -69,7 +82,7 @@ impl SeriesRun<'_> {
     /// the same property. A lost job is left alone, because its counterexample ends before the wait.
     ///
     /// # Errors
-    /// Returns any error of the runner.
+    /// Returns only an internal error.
     pub(crate) fn abridge(&mut self, found: Box<Failure>) -> Result<Box<Failure>, Error> {
         let plans = with_skips(found.history.summary(), found.steps.len());
         let Some(plans) = plans.filter(|_| found.finding.wait_micros.is_none()) else {
@@ -77,16 +90,12 @@ impl SeriesRun<'_> {
         };
         let trial = Trial::uncounted(plans, Start::Beside);
         let judgment = match self.with_reserve(true, |run| run.trials.run(trial)) {
-            Err(
-                error @ Error::Testbed {
-                    is_internal: true, ..
-                },
-            ) => return Err(error),
+            Err(error) if is_internal(&error) => return Err(error),
             Err(_) => return Ok(found),
             Ok(judgment) => judgment,
         };
         Ok(match judgment {
-            Judgment::NeedsControl(Control::Witness, mut finding)
+            Judgment::NeedsControl(Control::WithoutSkips, mut finding)
                 if (&finding.property, finding.fault)
                     == (&found.finding.property, found.finding.fault) =>
             {
@@ -121,17 +130,7 @@ impl SeriesRun<'_> {
             {
                 Outcome::Accepted(other)
             }
-            Err(Halt::Error(error))
-                if matches!(
-                    *error,
-                    Error::Testbed {
-                        is_internal: true,
-                        ..
-                    }
-                ) =>
-            {
-                return Err(*error);
-            }
+            Err(Halt::Error(error)) if is_internal(&error) => return Err(*error),
             Ok(false) | Err(_) => Outcome::Rejected,
         })
     }
@@ -152,13 +151,13 @@ impl SeriesRun<'_> {
         let is_moved = original.finding.fault == Some(FaultKind::Delay)
             && original.history.summary().faults.is_empty();
         match judgment {
-            Judgment::NeedsControl(Control::Witness, mut finding)
+            Judgment::NeedsControl(Control::WithoutSkips, mut finding)
                 if is_moved && finding.is_within_delay && !finding.is_tolerable_delay =>
             {
                 finding.fault = Some(FaultKind::Delay);
                 Err(Halt::Failed(self.failure(finding)))
             }
-            Judgment::NeedsControl(Control::Witness, _) => Ok(false),
+            Judgment::NeedsControl(Control::WithoutSkips, _) => Ok(false),
             judgment => self.resolve(judgment).map(|()| true),
         }
     }

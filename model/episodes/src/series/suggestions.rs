@@ -35,6 +35,7 @@ impl SeriesRun<'_> {
         while let Some((at, is_needed)) = self.next_suggestion() {
             let start = work::done();
             let miss = self.witness(&self.trials.judge.suggestions[at].clone(), is_needed)?;
+            self.keep_repetition()?;
             let suggestion = self.trials.judge.suggestions.remove(at);
             let witnessed = &mut self.trials.judge.witnessed;
             match miss {
@@ -130,7 +131,6 @@ impl SeriesRun<'_> {
                 self.illustrate_repetition()?;
             } else if suggestion.question == Question::Rest {
                 if self.trials.judge.has_repetition() {
-                    self.keep_repetition()?;
                     return Ok(Some(Miss::Superseded));
                 }
                 self.gaps.horizon = Some(so_far);

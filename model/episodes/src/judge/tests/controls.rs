@@ -58,7 +58,7 @@ fn a_stall_after_a_skip_needs_a_witness_before_its_control() {
 /// Returns the results for the finding of `history` after each testimony: the witnesses have passed, they have done so
 /// although the original had gathered its workers, only the gathered one has failed, and one is unfinished.
 fn conclusions(history: Script) -> [&'static str; 4] {
-    let finding = history.finding_for(Control::Witness);
+    let finding = history.finding_for(Control::WithoutSkips);
     let testimonies = [
         Testimony::Passed {
             has_gathered: false,

@@ -59,7 +59,7 @@ fn a_loss_whose_horizon_follows_a_skip_counts_only_in_the_row_delay() {
 fn the_horizon_of_an_earlier_episode_does_not_make_a_loss_exact() {
     let first = exact_job().horizon().skip().handle(0);
     let history = first.next_job(Vec::new()).suffer(Crash).lose();
-    history.finding_for(Control::Witness);
+    history.finding_for(Control::WithoutSkips);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_job_that_is_lost_only_after_the_skipped_day_needs_a_witness() {
     let waiting = begin(two_jobs).job().job().suffer(Crash);
     let unmet = Some((stated(NO_JOB_IS_LOST), "only job 2".to_owned()));
     let history = waiting.horizon().skip_day().and(Record::Unmet(unmet));
-    history.lose().finding_for(Control::Witness);
+    history.lose().finding_for(Control::WithoutSkips);
 }
 
 #[test]

@@ -375,7 +375,7 @@ impl Script {
     /// Returns what the witness that the judge must ask for shows, if its own run has this history.
     #[track_caller]
     fn witnessed_by(self, run: Script) -> ControlResult {
-        let finding = self.finding_for(Control::Witness);
+        let finding = self.finding_for(Control::WithoutSkips);
         let passed = Testimony::Passed {
             has_gathered: false,
         };
@@ -389,7 +389,7 @@ impl Script {
     #[track_caller]
     fn witnesses(&self) -> Witnesses {
         let judge = &self.judge;
-        let finding = self.finding_for(Control::Witness);
+        let finding = self.finding_for(Control::WithoutSkips);
         Witnesses::of(
             &finding,
             judge.summary(),

@@ -72,7 +72,7 @@ fn no_witness_permits_a_skip_before_its_last_horizon() {
     for (seed, history, _) in histories() {
         let roster = history.judge.roster().clone();
         let (mut runs, is_loss) = match history.judge.judgment() {
-            Judgment::NeedsControl(Control::Witness, finding) => {
+            Judgment::NeedsControl(Control::WithoutSkips, finding) => {
                 (history.witnesses().exact, finding.wait_micros.is_some())
             }
             _ => (Vec::new(), false),

@@ -81,7 +81,7 @@ fn the_slight_lateness_of_many_timers_needs_a_control() {
     assert!(matches!(after_waits(1), Judgment::Violated(_)));
     assert_matches!(
         after_waits(2),
-        Judgment::NeedsControl(Control::Witness, finding) if finding.is_tolerable_delay
+        Judgment::NeedsControl(Control::WithoutSkips, finding) if finding.is_tolerable_delay
     );
 }
 
@@ -106,12 +106,15 @@ fn a_repetition_after_late_timers_is_decided_with_exact_ones() {
     assert_violates(&late().witnessed_by(after(exact_job(), 0)), None);
     for unfinished in [exact_job(), exact_job().handle(0)] {
         let result = late().witnessed_by(unfinished.end(Ending::OutOfBudget));
-        assert_eq!(undecided(result), Unknown::Uncontrolled(Control::Witness));
+        assert_eq!(
+            undecided(result),
+            Unknown::Uncontrolled(Control::WithoutSkips)
+        );
     }
     // A witness that has skipped time after its horizon decides nothing either.
     assert_matches!(
         late().witnessed_by(after(exact_job().horizon(), HOUR)),
-        ControlResult::Replaced(Judgment::NeedsControl(Control::Witness, _))
+        ControlResult::Replaced(Judgment::NeedsControl(Control::WithoutSkips, _))
     );
 }
 
