@@ -182,7 +182,8 @@ def test_a_start_that_may_be_a_fork_costs_fewer_steps(tmp_path):
 
 
 def test_a_worker_that_notices_a_fork_at_once_gets_real_starts(tmp_path):
-    forked, real = compare(tmp_path, "identity = 1", extra="is_fork")
+    # With a larger budget, the search would fork too, and the whole check would be repeated.
+    forked, real = compare(tmp_path, "identity = 1", extra="is_fork", budget=3000)
     assert forked.histories == real.histories
     assert forked.copies == real.copies + FORKS_OF_COMPARISON
 
