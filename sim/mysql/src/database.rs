@@ -196,9 +196,7 @@ impl MySql {
             .into_iter()
             .map(|parsed| parsed.map(|tree| Rc::new(ParsedStatement::new(tree))))
             .collect();
-        if interrupt::reason().is_none() {
-            self.scripts.insert(text.into(), Rc::clone(&script));
-        }
+        cache_script(&mut self.scripts, text, &script);
         script
     }
 
@@ -992,5 +990,33 @@ impl Backtrack for MySql {
 
     fn footprint_into(&self, footprint: &mut Footprint) {
         *footprint = self.footprint();
+    }
+}
+
+/// The number of parsed queries that are kept. A driver that puts its values into the text sends a new one in each poll.
+const MAX_CACHED_SCRIPTS: usize = 1_024;
+
+/// Keeps the `script` for `text`, unless its parsing may have been interrupted.
+pub(super) fn cache_script(scripts: &mut FxHashMap<Arc<str>, Script>, text: &str, script: &Script) {
+    if scripts.len() >= MAX_CACHED_SCRIPTS {
+        scripts.clear();
+    }
+    if interrupt::reason().is_none() {
+        scripts.insert(text.into(), Rc::clone(script));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parsed_queries_do_not_accumulate() {
+        let mut scripts = FxHashMap::default();
+        let script = Script::from_iter([]);
+        for number in 0..=MAX_CACHED_SCRIPTS {
+            cache_script(&mut scripts, &format!("SELECT {number}"), &script);
+        }
+        assert!((1..=MAX_CACHED_SCRIPTS).contains(&scripts.len()));
     }
 }

@@ -24,9 +24,6 @@ use rowlock_engine::observation::Observed;
 /// The default of `max_connections`.
 const MAX_CONNECTIONS: usize = 151;
 
-/// The number of parsed queries above which [`Protocol::discard_history`] drops them.
-const MAX_CACHED_SCRIPTS: usize = 1_024;
-
 /// The columns of a result set, with their definitions.
 type Described = (Arc<[Column]>, Arc<[ColumnDefinition]>);
 
@@ -342,9 +339,5 @@ impl Protocol for MySql {
 
     fn discard_history(&mut self) {
         self.store.world.clear_undo_log();
-        if self.scripts.len() + self.ansi_scripts.len() > MAX_CACHED_SCRIPTS {
-            self.ansi_scripts.clear();
-            self.scripts.clear();
-        }
     }
 }

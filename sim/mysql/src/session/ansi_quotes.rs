@@ -14,7 +14,7 @@ use rowlock_sql_mysql_sqlite::parse::{self, lex};
 
 use super::sql_mode::SqlMode;
 use super::statement::ParsedStatement;
-use crate::database::{MySql, Script};
+use crate::database::{MySql, Script, cache_script};
 
 /// Replaces the quotation marks of the tokens that are enclosed in `from`.
 ///
@@ -90,9 +90,7 @@ impl MySql {
             Ok(Rc::new(ParsedStatement::new(parsed)))
         });
         let script: Script = statements.collect();
-        if rowlock_engine::interrupt::reason().is_none() {
-            self.ansi_scripts.insert(text.into(), Rc::clone(&script));
-        }
+        cache_script(&mut self.ansi_scripts, text, &script);
         script
     }
 }

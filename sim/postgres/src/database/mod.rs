@@ -83,6 +83,9 @@ pub struct DeadlockTimer {
     pub at_micros: i64,
 }
 
+/// The number of parsed simple queries that are kept. A driver that puts its values into the text sends a new one in each poll.
+const MAX_CACHED_SCRIPTS: usize = 1_024;
+
 /// The number of blocked sessions up to which each one's deadlock check is run without first looking
 /// for any cycle.
 const FEW_WAITERS: u32 = 6;
@@ -225,6 +228,9 @@ impl Postgres {
             return script.clone();
         }
         let script = parse(text, self.store.server_version);
+        if self.scripts.len() >= MAX_CACHED_SCRIPTS {
+            self.scripts.clear();
+        }
         self.scripts.insert(text.into(), script.clone());
         script
     }
@@ -709,5 +715,19 @@ impl Plans for Postgres {
 
     fn use_plans(&mut self, plans: &[PlanChoice]) {
         self.store.plans = PlanChoices::new(plans);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parsed_queries_do_not_accumulate() {
+        let mut server = Postgres::default();
+        for number in 0..=MAX_CACHED_SCRIPTS {
+            server.script(&format!("SELECT {number}")).unwrap();
+        }
+        assert!((1..=MAX_CACHED_SCRIPTS).contains(&server.scripts.len()));
     }
 }

@@ -20,9 +20,6 @@ use crate::txn::two_phase::FIRST_DUMMY_SESSION;
 /// run setup scripts and evaluate properties.
 const MAX_CONNECTIONS: u8 = FIRST_DUMMY_SESSION - 12;
 
-/// The number of parsed simple queries above which [`Protocol::discard_history`] drops them.
-const MAX_CACHED_SCRIPTS: usize = 1_024;
-
 impl Postgres {
     pub(super) fn default_settings(&self, isolation: Option<Isolation>) -> Settings {
         let mut settings = Settings::new(isolation.unwrap_or(Isolation::ReadCommitted));
@@ -175,8 +172,5 @@ impl Protocol for Postgres {
 
     fn discard_history(&mut self) {
         self.store.world.clear_undo_log();
-        if self.scripts.len() > MAX_CACHED_SCRIPTS {
-            self.scripts.clear();
-        }
     }
 }
