@@ -163,7 +163,7 @@ mod tests {
     fn a_batch_is_aimed_at_the_next_rare_statement_of_an_idle_worker() {
         // The reaper `r` also runs at the start, and `H` is a heartbeat.
         let routine = Routine::of(&history("r.p.pHpxr"), &[b'p'.into()], HOUR);
-        assert_eq!(routine.rare, BTreeSet::from([b'r', b'x'].map(u64::from)));
+        assert_eq!(routine.rare, BTreeSet::from(b"rx".map(u64::from)));
         assert_eq!((routine.poll, routine.period), (20 * SECOND, 80 * SECOND));
         assert_eq!(routine.arrivals(&history(".r!xpHr")), [60 * SECOND]);
         assert_eq!(routine.arrivals(&history(".rp")), [0; 0]);

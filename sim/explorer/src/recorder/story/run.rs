@@ -502,7 +502,7 @@ fn identify(calls: &[Sending]) -> Vec<(usize, usize, Option<Rc<Source>>)> {
         let known = lines.entry(&call.form).or_default();
         known.extend(call.source.as_ref().filter(|it| !known.contains(it)));
     }
-    let mut ids: BTreeMap<&str, Vec<(usize, Option<&Rc<Source>>)>> = BTreeMap::new();
+    let mut ids: BTreeMap<&str, Vec<(usize, Option<_>)>> = BTreeMap::new();
     Vec::from_iter(calls.iter().enumerate().map(|(at, call)| {
         let source = match lines[&*call.form][..] {
             [only] => Some(only),
