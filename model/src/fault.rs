@@ -357,6 +357,8 @@ pub enum RowNote {
     InnerRace,
     /// A result appeared only in a run that had skipped time, and no run with exact timers has decided it.
     Unwitnessed,
+    /// A worker has exited with an error in a run without a fault, after a statement that may have made it time out.
+    UnexplainedExit,
 }
 
 /// The result of a check under one kind of fault, or without any.
@@ -410,7 +412,8 @@ impl FaultRow {
             | RowNote::BlockedQueue
             | RowNote::SharedFailure
             | RowNote::InnerRace
-            | RowNote::Unwitnessed => true,
+            | RowNote::Unwitnessed
+            | RowNote::UnexplainedExit => true,
             RowNote::UnacknowledgedJob => self.fault.is_none(),
             _ => false,
         };

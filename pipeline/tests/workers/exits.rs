@@ -36,6 +36,35 @@ fn a_slow_statement_does_not_excuse_an_exit_after_a_later_job() {
     report.assert_fails("none: violated: failed");
 }
 
+/// A slow statement precedes every poll, so each exit could be due to a timeout.
+#[test]
+fn an_exit_without_a_fault_does_not_pass_although_every_poll_is_slow() {
+    async fn wait_on_server(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            run(db, "SELECT pg_sleep(60)").await?;
+        }
+    }
+    async fn main(process: Process) -> Outcome {
+        process.spawn(wait_on_server(process.clone()));
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            let jobs = ids(db, &lease("5 minutes", 1), &[]).await?;
+            for job in &jobs {
+                finish(&process, db, *job).await?;
+            }
+            sleep(&process, 5.0).await;
+            if jobs.contains(&2) {
+                return Err(Error::Io);
+            }
+        }
+    }
+    let report = queue().workers(main).faults("none").budget(4_000).run();
+    report
+        .assert_inconclusive("the result is unknown for `none`")
+        .assert_says("exited with an error after a slow statement");
+}
+
 /// Returns the check of a worker that gives up after a timeout or an error. It then sends heartbeats for five minutes
 /// before it exits.
 fn shutting_down_slowly() -> Check {
