@@ -101,6 +101,26 @@ fn later_rows_reuse_a_horizon_on_any_number_of_threads() {
     assert_eq!((one.text(), one.charged), (two.text(), two.charged));
 }
 
+/// The horizon has 72,000 polls, each on a new connection.
+#[test]
+#[ignore = "long"]
+fn a_worker_that_opens_more_sessions_than_can_be_numbered_is_refused() {
+    async fn main(process: Process) -> Outcome {
+        loop {
+            let mut db = Connection::open(&process).await?;
+            for job in ids(&mut db, &lease("100 years", 1), &[]).await? {
+                finish(&process, &mut db, job).await?;
+            }
+            drop(db);
+            sleep(&process, 0.05).await;
+        }
+    }
+    let check = queue().process("worker", 1, main).sweep(Crash);
+    check
+        .run()
+        .assert_invalid("has opened 65535 sessions in one run");
+}
+
 #[test]
 fn a_deleted_job_needs_no_whole_horizon() {
     let worker = Poller {

@@ -447,7 +447,7 @@ impl RunningProcess {
             emitted: std::mem::take(&mut mailbox.emitted),
             observed: mailbox.observed,
             ticks: std::mem::take(&mut mailbox.ticks),
-            origins: mailbox.origins.clone(),
+            origins: mailbox.current_origins(),
             output: std::mem::take(&mut mailbox.output),
             answers: std::mem::take(&mut mailbox.answers),
             failure: mailbox.failure.take(),

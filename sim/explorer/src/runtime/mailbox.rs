@@ -473,6 +473,16 @@ impl Mailbox {
         }
     }
 
+    /// Returns the origins of the requests that can still be pending. Every step keeps a copy, so they must not grow
+    /// with the sessions that a program has closed.
+    pub(super) fn current_origins(&mut self) -> Origins {
+        self.origins.requests.retain(|(session, _)| {
+            let queue = &self.queues[usize::from(*session)];
+            !queue.closed || !queue.queue.is_empty()
+        });
+        self.origins.clone()
+    }
+
     /// Returns whether no request is outstanding, and the only open sessions are those that are
     /// passed to the next call of the process's step function.
     pub(super) fn is_quiet(&self) -> bool {
@@ -522,5 +532,27 @@ pub(crate) fn response_outcome(response: &Response) -> Outcome {
             (None, Some(query_result)) => Outcome::Done(query_result.clone()),
             (None, None) => Outcome::Done(QueryResult::default()),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_session_keeps_its_origin_only_while_its_request_is_pending() {
+        let mut mailbox = Mailbox::new(Dialect::Postgres, 3);
+        let origin = RequestOrigin {
+            step: 0,
+            session: 0,
+        };
+        mailbox.origins.requests = Vec::from_iter((0..3).map(|session| (session, origin)));
+        mailbox.queues[1].queue.push_back(7);
+        mailbox.close(0);
+        mailbox.close(1);
+        assert_eq!(
+            mailbox.current_origins().requests,
+            [(1, origin), (2, origin)]
+        );
     }
 }

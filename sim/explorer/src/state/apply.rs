@@ -367,6 +367,13 @@ impl GlobalState {
                 self.config.actors[process].name
             ))));
         }
+        if local == u16::MAX {
+            return Err(PathAbort::Error(ExploreError::TooMany(format!(
+                "process `{}` has opened {local} sessions in one run, which is the limit; make it \
+                 reuse its connections, or poll less often",
+                self.config.actors[process].name
+            ))));
+        }
         let conn = match self.reserved_connection(process, local)? {
             Some(conn) => conn,
             None => {
