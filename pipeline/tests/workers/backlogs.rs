@@ -105,7 +105,7 @@ fn a_late_heartbeat_in_a_backlog_is_no_violation() {
                 }
                 finish(&process, db, job).await?;
             }
-            sleep(&process, 5.0).await;
+            sleep(&process, 2.0).await;
         }
     }
     let check = queue().workers(main).first_series().budget(10_000);
