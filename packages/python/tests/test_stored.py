@@ -144,7 +144,7 @@ def test_schedules_are_shown_and_replayed(project):
         pytest.param("server-prepared", "postgres", SKEW, marks=pytest.mark.long),
         ("server-sqlite", "sqlite", RACE),
         ("server-episodes", "postgres", WORKER),
-        pytest.param("server-episodes-sqlite", "sqlite", WORKER, marks=pytest.mark.long),
+        ("server-episodes-sqlite", "sqlite", WORKER),
     ],
     ids=lambda value: value if isinstance(value, str) else value[-1],
 )

@@ -126,6 +126,14 @@ pub(crate) struct Finding {
     pub(crate) witness_steps: Option<usize>,
 }
 
+impl Finding {
+    /// Returns whether `other` gives the same row of the table the same result.
+    pub(crate) fn has_same_result(&self, other: &Finding) -> bool {
+        (&self.property, self.fault, self.stall.is_some())
+            == (&other.property, other.fault, other.stall.is_some())
+    }
+}
+
 /// A worker that is alive, but has left a job waiting until it was restarted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stall {

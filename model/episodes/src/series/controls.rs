@@ -72,7 +72,14 @@ impl SeriesRun<'_> {
                 self.gaps.refuted = Some(finding.property);
                 return Ok(());
             }
-            ControlResult::Replaced(judgment) => return self.resolve(judgment),
+            ControlResult::Replaced(judgment) => match self.resolve(judgment) {
+                Err(Halt::Failed(witness))
+                    if self.is_replay && witness.finding.has_same_result(&failure.finding) =>
+                {
+                    failure.finding.needs_fault = witness.finding.needs_fault;
+                }
+                result => return result,
+            },
         }
         Err(Halt::Failed(failure))
     }
@@ -90,8 +97,8 @@ impl SeriesRun<'_> {
                     judge.roster(),
                     judge.horizon(),
                 );
-                // Only a finding that can move to the row `delay` needs its own run again.
-                let start = if finding.is_within_delay {
+                // Only a replay and a finding that can move to the row `delay` need their own run again.
+                let start = if finding.is_within_delay || self.is_replay {
                     Start::Beside
                 } else {
                     Start::Next

@@ -190,6 +190,7 @@ impl SeriesRun<'_> {
         order: Option<(&[Event], &str)>,
         replayed: &mut Replayed,
     ) -> Result<(), Halt> {
+        self.is_replay = true;
         let inconclusive = |reason: &str| Err(Halt::Stopped(reason.to_owned()));
         let workers = &self.trials.judge.roster().workers;
         let mut named = saved.plans.iter().flat_map(Plan::workers);

@@ -96,8 +96,7 @@ impl SeriesRun<'_> {
         };
         Ok(match judgment {
             Judgment::NeedsControl(Control::WithoutSkips, mut finding)
-                if (&finding.property, finding.fault)
-                    == (&found.finding.property, found.finding.fault) =>
+                if finding.has_same_result(&found.finding) =>
             {
                 finding.needs_fault = found.finding.needs_fault;
                 finding.witness_steps = Some(found.steps.len());

@@ -166,6 +166,8 @@ pub(crate) struct SeriesRun<'a> {
     pub(super) progress: &'a mut OnProgress<'a>,
     /// Whether a run has been [repeated with another victim](Self::try_other_victim) of a deadlock.
     pub(super) has_tried_other_victim: bool,
+    /// Whether the series repeats saved episodes. It then reports their own run, and not the witness that confirms it.
+    pub(super) is_replay: bool,
 }
 
 impl<'a> SeriesRun<'a> {
@@ -188,6 +190,7 @@ impl<'a> SeriesRun<'a> {
             profile,
             progress,
             has_tried_other_victim: false,
+            is_replay: false,
         }
     }
 
