@@ -68,7 +68,7 @@ pub(crate) fn conclude(
     // The runs of the shrinker must not count.
     let mut tally = std::mem::take(&mut run.trials.judge.tally);
     run.trials.judge.tally.handlers.clone_from(&tally.handlers);
-    if let Some(worker) = tally.unexplained_exit.take().filter(|_| !series.may_fail) {
+    if let Some(worker) = tally.unexplained_exit.take() {
         let text = format!(
             "{worker} exited with an error after a slow statement, although there was no fault; that is a \
              bug unless the worker has timed out and may fail"

@@ -32,7 +32,6 @@ use rowlock_explorer::OnProgress;
 use rowlock_model::fault::{FaultKind, RowNote};
 use rowlock_model::work::{Budget, StageCost};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::Body;
 
 pub(crate) use self::real::RealDatabase;
 use self::second_thread::SecondThread;
@@ -220,13 +219,6 @@ impl<'a> Episodes<'a> {
             budget_left: meter.left_with_overdraft(),
             grace_steps: u64::from(has_table) * meter.overdraft(),
             names_faults: self.case.live.names_faults,
-            // A fix can cause an error that the workers were not written to handle.
-            may_fail: self.options.trial.is_some()
-                || self
-                    .case
-                    .processes
-                    .iter()
-                    .any(|it| matches!(&it.body, Body::External(program) if program.may_fail)),
             is_tentative: false,
             reserve_steps: meter.reserve_left(),
         }

@@ -626,7 +626,6 @@ pub(crate) mod tests {
             grace_steps: 0,
             reserve_steps: 0,
             names_faults: false,
-            may_fail: false,
             is_tentative: false,
         }
     }

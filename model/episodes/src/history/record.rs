@@ -82,6 +82,10 @@ pub(crate) enum Record {
         exit: Exit,
         will_restart: bool,
     },
+    /// The worker is exiting with an error that only a possible timeout excuses.
+    DoubtfulExit {
+        worker: usize,
+    },
     /// A worker is about to take the step at `place`. Finding the kind of a place is costly, so a runner
     /// need record only the places that the plan names, unless the plan has no fault.
     Reached {

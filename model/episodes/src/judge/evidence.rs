@@ -17,8 +17,6 @@ pub(super) struct Evidence {
     /// The workers that have been restarted. They report their start-up events again, which must
     /// not count as work.
     pub(super) restarted: BTreeSet<usize>,
-    /// The workers that have lost a connection, which a timeout of the server can cause without a fault.
-    pub(super) disconnected: BTreeSet<usize>,
     /// The digests of the events that were reported before the first job
     /// arrived. These are start-up events.
     early_sites: BTreeSet<u64>,

@@ -41,7 +41,7 @@ pub(crate) struct Tally {
     /// The rows of the table in which a worker has exited because of an error, and not because of a
     /// shutdown, and was to be started again.
     pub(crate) rows_with_restart: BTreeSet<Option<FaultKind>>,
-    /// A worker that has exited with an error although nothing had disturbed it.
+    /// A worker that has had a [doubtful exit](Record::DoubtfulExit) although nothing had disturbed the run.
     pub(crate) unexplained_exit: Option<Arc<str>>,
     /// The plan of the first episode that has repeated its job only after its delay was over. That shows
     /// nothing about how long the delay must be.
@@ -180,21 +180,17 @@ impl Tally {
                 if *exit == Exit::Failure && summary.last_kind() != Some(FaultKind::Shutdown) {
                     self.rows_with_restart.insert(summary.last_kind());
                 }
-                let is_disturbed = !summary.faults.is_empty()
-                    || summary.has_stopped_workers()
-                    || self.evidence.disconnected.contains(worker);
-                if *exit == Exit::Failure && !is_disturbed {
-                    self.unexplained_exit = Some(Arc::clone(roster.name(*worker)));
-                }
                 self.evidence.restarted.insert(*worker);
+            }
+            Record::DoubtfulExit { worker }
+                if summary.faults.is_empty() && !summary.has_stopped_workers() =>
+            {
+                self.unexplained_exit = Some(Arc::clone(roster.name(*worker)));
             }
             Record::Reached { worker, place } => self.learn_place(*worker, *place, summary, roster),
             Record::Error { worker, error, .. } => {
                 if error.is_invalid_sql() && self.invalid_sql.is_none() {
                     self.invalid_sql = Some((Arc::clone(roster.name(*worker)), *error.clone()));
-                }
-                if error.class == ErrorClass::ConnectionLost {
-                    self.evidence.disconnected.insert(*worker);
                 }
                 self.has_serialization_failure |= error.class == ErrorClass::Serialization;
             }

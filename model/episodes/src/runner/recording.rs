@@ -239,6 +239,9 @@ impl Episode<'_> {
         if self.effects.is_silent_timer {
             self.record(Record::SilentTimer { worker });
         }
+        if self.effects.is_doubtful_exit {
+            self.record(Record::DoubtfulExit { worker });
+        }
         if self.effects.needs_restart {
             self.record_exit(worker, Exit::Failure)
         } else if matches!(choice, Choice::Crash(_)) {

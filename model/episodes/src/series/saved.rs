@@ -134,7 +134,6 @@ impl SavedEpisodes {
             grace_steps: 0,
             reserve_steps: REPLAY_RESERVE,
             names_faults: false,
-            may_fail: true,
             is_tentative: false,
         }
     }

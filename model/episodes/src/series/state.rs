@@ -58,8 +58,6 @@ pub struct Series {
     /// Whether the user has named the kinds of faults, instead of leaving them at their default. The user then
     /// vouches for a handler that passes its errors on to the queue.
     pub names_faults: bool,
-    /// Whether a worker may exit with an error although no fault has struck.
-    pub may_fail: bool,
     /// Whether the caller repeats the series unless it passes. It then stops without a result as soon as it has a
     /// violation or suspects that a job is lost, so that the long wait and the explanation are not paid for twice.
     pub is_tentative: bool,

@@ -49,6 +49,11 @@ impl Excuse {
         self.has_met_fault || self.timeout.is_some()
     }
 
+    /// Returns whether nothing but a possible timeout [excuses](Self::applies) an exit.
+    pub fn rests_on_timeout(&self) -> bool {
+        !self.has_met_fault && self.timeout.is_some()
+    }
+
     /// Returns whether a process manager would start the worker again, now that it has exited. It would after a
     /// failure, and after a clean shutdown that a fault has caused. But if the program is known to exit when its work
     /// is done (`ends_by_itself`), a successful exit without `SIGTERM` is taken to mean just that.

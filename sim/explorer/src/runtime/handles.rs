@@ -357,6 +357,11 @@ impl SimHost {
         self.emit(super::EXIT_FAILURE_EVENT, &[]);
     }
 
+    /// Records that only a possible timeout excuses the failure of a worker's program.
+    pub fn note_doubtful_exit(&self) {
+        self.emit(super::DOUBTFUL_EXIT_EVENT, &[]);
+    }
+
     /// Asks the scheduler of the episodes to restart this process after it has exited.
     pub fn request_restart(&self) {
         self.emit(super::RESTART_EVENT, &[]);

@@ -37,6 +37,9 @@ pub(crate) const RESTART_EVENT: &str = "restart";
 /// The event by which a worker in an episode says that its program has ended unsuccessfully.
 pub(crate) const EXIT_FAILURE_EVENT: &str = "exit failure";
 
+/// The event by which a worker in an episode says that only a possible timeout excuses that.
+pub(crate) const DOUBTFUL_EXIT_EVENT: &str = "doubtful exit";
+
 /// The event by which the process that adds jobs in an episode says that it has failed. Its value
 /// is the reason.
 pub(crate) const PRODUCER_FAILURE_EVENT: &str = "producer failure";

@@ -28,8 +28,8 @@ use crate::program::LiveProgram;
 use crate::property::check::PropertyKind;
 use crate::recorder::story::{Steps, Subject};
 use crate::runtime::{
-    EmittedEvent, HostRequest, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT, RESTART_EVENT,
-    UNHANDLED_SIGNAL_EVENT, response_outcome,
+    DOUBTFUL_EXIT_EVENT, EmittedEvent, HostRequest, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT,
+    RESTART_EVENT, UNHANDLED_SIGNAL_EVENT, response_outcome,
 };
 use crate::state::choices::is_work;
 use crate::state::episodes::OUTAGE_START_REQUEST;
@@ -262,6 +262,7 @@ impl<'a> Simulator<'a> {
             is_unhandled_signal: emitted(global, process, UNHANDLED_SIGNAL_EVENT).is_some(),
             has_exited: global.effects.finished,
             needs_restart: emitted(global, process, RESTART_EVENT).is_some(),
+            is_doubtful_exit: emitted(global, process, DOUBTFUL_EXIT_EVENT).is_some(),
             producer_failure: value_of(PRODUCER_FAILURE_EVENT).map(ToString::to_string),
             ..Effects::default()
         }
