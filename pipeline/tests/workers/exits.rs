@@ -11,7 +11,7 @@ use crate::poller::{DELETE, finish, ids, lease, queue, queue_with, report_handle
 
 /// The slow statement lasts longer than a tick, so it could have caused a timeout. The exit follows within a minute.
 #[test]
-fn a_slow_statement_does_not_excuse_an_exit_after_a_later_job() {
+fn a_slow_statement_does_not_excuse_an_exit_without_a_fault() {
     async fn main(process: Process) -> Outcome {
         let ticker = process.clone();
         process.spawn(async move {
@@ -32,8 +32,43 @@ fn a_slow_statement_does_not_excuse_an_exit_after_a_later_job() {
             }
         }
     }
-    let report = queue().workers(main).first_series().run();
-    report.assert_fails("none: violated: failed");
+    let report = queue().workers(main).faults("none").budget(4_000).run();
+    report
+        .assert_inconclusive("the result is unknown for `none`")
+        .assert_says("exited with an error after a slow statement");
+}
+
+/// The worker notes a slow claim, and exits once its health check has seen that. It handles another job before then.
+#[test]
+fn an_exit_long_after_a_timeout_is_no_failure() {
+    async fn main(process: Process) -> Outcome {
+        let ticker = process.clone();
+        process.spawn(async move {
+            loop {
+                sleep(&ticker, 10.0).await;
+            }
+        });
+        let db = &mut Connection::open(&process).await?;
+        let (mut has_timed_out, mut has_idled) = (false, false);
+        loop {
+            let start = process.monotonic_clock();
+            let job = ids(db, &lease("30 seconds", 1), &[]).await?.pop();
+            has_timed_out |= process.monotonic_clock() - start > Duration::from_secs(20);
+            if let Some(job) = job {
+                finish(&process, db, job).await?;
+                if has_idled {
+                    return Err(Error::Io);
+                }
+            } else {
+                has_idled = has_timed_out;
+                sleep(&process, 5.0).await;
+            }
+        }
+    }
+    let report = queue().workers(main).faults("delay").budget(8_000).run();
+    report
+        .assert_passes("none: once; delay: twice")
+        .assert_says("a worker exited, so your deployment must restart it");
 }
 
 /// A slow statement precedes every poll, so each exit could be due to a timeout.

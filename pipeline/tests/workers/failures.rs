@@ -218,6 +218,45 @@ fn an_inserted_counter_does_not_account_for_the_job() {
         .assert_says("its rows do not show whether the failure is recorded");
 }
 
+/// Both tables get one row for each job, whose first column equals the job's ID as long as the jobs keep their order.
+#[test]
+fn the_serial_id_of_a_row_of_statistics_does_not_name_the_job() {
+    let report = |on_success, on_error| {
+        let worker = Worker {
+            acknowledgment: Some(on_success),
+            ..Worker::new(OnError::Send(on_error))
+        };
+        let check = queue_with("CREATE TABLE result (id serial, state text)");
+        worker.add_to(check).sweep(Error).run()
+    };
+    report(
+        "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result (state) VALUES ('done')",
+        "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result (state) VALUES ('failed')",
+    )
+    .assert_says("error unknown")
+    .assert_says("its rows do not show whether the failure is recorded");
+    report(
+        "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result VALUES ($1, 'done')",
+        "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result VALUES ($1, 'failed')",
+    )
+    .assert_passes("none: once; error: recorded, not retried");
+}
+
+#[test]
+fn a_retry_that_keeps_a_numbered_running_state_does_not_pass() {
+    let worker = Worker {
+        claim: claim("state = 1, owner = 'me'", "state = 0", 1),
+        ..Worker::new(OnError::Send(
+            "UPDATE job SET owner = NULL, error = 'failed' WHERE id = $1",
+        ))
+    };
+    let check = queue_with("ALTER TABLE job ADD state int DEFAULT 0, ADD error text");
+    let report = worker.add_to(check).sweep(Error).run();
+    report
+        .assert_says("error unknown")
+        .assert_says("its rows do not show whether the failure is recorded");
+}
+
 /// Returns the check of a worker whose claim gives a job the state `step 1000`.
 fn with_states(on_error: &'static str) -> Check {
     let worker = Worker {

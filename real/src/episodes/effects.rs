@@ -112,7 +112,6 @@ impl Run<'_> {
                 // A call that only reads is no event.
                 held.retain(Option::is_some);
                 self.traits.has_call |= matches!(held.front(), Some(Some(Report::Call(..))));
-                self.instances[process].excuse.note_event();
                 self.execution.release_reports(process, 1)?;
             }
             Step::Timer => {
@@ -331,7 +330,6 @@ impl Run<'_> {
             {
                 instance.excuse.note_fault();
             }
-            instance.excuse.note_results(at, &result.replies);
             let replies = || result.replies.iter();
             let tags = String::from_iter(
                 replies().map(|reply| format!("{} {} ", reply.tag, reply.affected)),
@@ -578,7 +576,6 @@ impl Run<'_> {
                     let hash = timeless_hash(&statement.sql, statement.args.iter());
                     let instance = &mut instances[connection.process];
                     instance.missed_polls.note_request(at, hash);
-                    instance.excuse.note_request(at, &statement.sql);
                 }
             }
         }

@@ -14,7 +14,9 @@ use crate::catalog::AimedFault;
 use crate::catalog::failure::Retry;
 use crate::catalog::sweep::BATCH_JOBS;
 use crate::history::Strike;
-use crate::judge::{Account, Aftermath, Judgment, Unknown, is_retried, is_shared_failure};
+use crate::judge::{
+    Account, Aftermath, Judgment, UNCLEAR_ROWS, Unknown, is_retried, is_shared_failure,
+};
 use crate::plan::{Action, Plan, Trigger};
 
 /// The findings about a job whose handler has failed.
@@ -39,7 +41,9 @@ impl SeriesRun<'_> {
             return Ok(strike);
         }
         let examination = self.examine_failure(kind)?;
-        if self.note_doubt(kind, examination.account.doubt) {
+        let is_chance = self.may_rest_on_serial(&examination.account)?;
+        let doubt = is_chance.then_some(UNCLEAR_ROWS);
+        if self.note_doubt(kind, examination.account.doubt.or(doubt)) {
             return Ok(strike);
         }
         let mut outcome = examination.account.outcome;
@@ -78,6 +82,20 @@ impl SeriesRun<'_> {
         }
         self.note_outcome(kind, outcome);
         Ok(strike)
+    }
+
+    /// Returns whether `account` [may rest on a serial ID](Account::may_rest_on_serial) in the current run, and also in one
+    /// in which a job overtakes another, if the producer can arrange that.
+    fn may_rest_on_serial(&mut self, account: &Account) -> Result<bool, Halt> {
+        let is_suspect =
+            |run: &Self| account.may_rest_on_serial(run.trials.judge.history().entries());
+        let habits = self.profile.habits.get();
+        if let Some(habits) = habits.filter(|it| it.can_commit_late && is_suspect(self)) {
+            let plans = self.catalog.overtaking(&habits.polls);
+            self.trials.run(Trial::uncounted(plans, Start::Next))?;
+            self.trials.close();
+        }
+        Ok(is_suspect(self))
     }
 
     /// Returns whether a witness retries the job that `aimed` makes fail, although a skipped day has not.

@@ -5,14 +5,11 @@
 //! a reaction to that fault, and one that needs none also occurs in the runs without a fault. A fault therefore excuses
 //! the worker until it exits.
 //!
-//! A slow reply is different. It only may have made the worker time out, and it also occurs without a fault, when a
-//! statement waits for a lock. Its excuse ends once the worker has taken and handled a later job, which a worker
-//! does not do while it shuts down.
+//! A slow reply only may have made the worker time out, and it also occurs without a fault, when a statement waits for a
+//! lock. The judge therefore accepts that excuse only in a run with a fault.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use rowlock_model::ErrorClass;
 use rowlock_model::client_action::Disruption;
-use rowlock_model::{ErrorClass, QueryResult};
 
 /// A second in microseconds.
 const SECOND: i64 = 1_000_000;
@@ -27,31 +24,18 @@ pub struct Excuse {
     has_met_fault: bool,
     /// Whether the worker has got `SIGTERM`, after which it may exit with any status.
     is_terminated: bool,
-    timeout: Option<Timeout>,
-}
-
-/// What a worker has done since it may have timed out.
-///
-/// It has taken a later job if a statement has first found nothing, and then returns a row. The statements that
-/// finish its earlier jobs or renew their leases find their rows from the beginning.
-#[derive(Debug, Default)]
-struct Timeout {
-    /// The outstanding statement of each session.
-    requests: BTreeMap<usize, String>,
-    /// The statements that have found nothing.
-    polls: BTreeSet<String>,
-    has_taken_job: bool,
+    may_have_timed_out: bool,
 }
 
 impl Excuse {
     /// Returns whether an exit of the worker is attributed to a fault.
     pub fn applies(&self) -> bool {
-        self.has_met_fault || self.timeout.is_some()
+        self.has_met_fault || self.may_have_timed_out
     }
 
     /// Returns whether nothing but a possible timeout [excuses](Self::applies) an exit.
     pub fn rests_on_timeout(&self) -> bool {
-        !self.has_met_fault && self.timeout.is_some()
+        !self.has_met_fault && self.may_have_timed_out
     }
 
     /// Returns whether a process manager would start the worker again, now that it has exited. It would after a
@@ -78,7 +62,7 @@ impl Excuse {
     /// have stopped waiting otherwise.
     pub fn note_wait(&mut self, sent_at: i64, timer_due: Option<i64>, now: i64) {
         if now - sent_at >= SHORTEST_TIMEOUT && timer_due.is_some_and(|due| due <= now) {
-            self.timeout = Some(Timeout::default());
+            self.may_have_timed_out = true;
         }
     }
 
@@ -91,66 +75,18 @@ impl Excuse {
             Some(ErrorClass::Contention | ErrorClass::Cancelled)
                 if now - sent_at >= SHORTEST_TIMEOUT =>
             {
-                self.timeout = Some(Timeout::default());
+                self.may_have_timed_out = true;
             }
             // A shutdown cancels statements, and "current transaction is aborted" only follows an earlier error.
             None | Some(ErrorClass::Cancelled | ErrorClass::TransactionAborted) => {}
-            Some(_) => self.timeout = None,
+            Some(_) => self.may_have_timed_out = false,
         }
-    }
-
-    /// Notes that the worker has sent `sql` on a session.
-    pub fn note_request(&mut self, session: usize, sql: &str) {
-        if let Some(timeout) = &mut self.timeout {
-            timeout.requests.insert(session, sql.to_owned());
-        }
-    }
-
-    /// Notes the `results` of the last request on a session.
-    pub fn note_results(&mut self, session: usize, results: &[QueryResult]) {
-        let Some(timeout) = &mut self.timeout else {
-            return;
-        };
-        let Some(sql) = timeout.requests.remove(&session) else {
-            return;
-        };
-        if results.iter().any(|result| !result.rows.is_empty()) {
-            timeout.has_taken_job |= timeout.polls.contains(&sql);
-        } else if results.iter().any(|result| !result.tag.is_empty()) {
-            // A request that only prepares a statement has no tag.
-            timeout.polls.insert(sql);
-        }
-    }
-
-    /// Notes that the worker has reported an event or called a service.
-    pub fn note_event(&mut self) {
-        self.timeout.take_if(|timeout| timeout.has_taken_job);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rowlock_model::{Row, Value};
-
     use super::*;
-
-    /// Continues with these steps. `!` is an event, and each letter is a statement, which returns a row if it is a capital.
-    fn play(excuse: &mut Excuse, steps: &str) {
-        for step in steps.chars() {
-            if step == '!' {
-                excuse.note_event();
-                continue;
-            }
-            let rows = step.is_uppercase().then(|| Row::from([Value::Int(1)]));
-            let result = QueryResult {
-                rows: rows.into_iter().collect(),
-                ..QueryResult::tag("SELECT")
-            };
-            excuse.note_request(0, &step.to_lowercase().to_string());
-            excuse.note_reply(3_600 * SECOND, None, 3_600 * SECOND);
-            excuse.note_results(0, &[result]);
-        }
-    }
 
     #[test]
     fn a_long_wait_excuses_only_a_program_whose_timer_is_due() {
@@ -173,27 +109,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_job_ends_the_excuse_of_a_timeout() {
-        for (steps, applies) in [
-            ("cC!", false),
-            ("cC", true),
-            ("C!A!Ac!", true),
-            ("cHH!", true),
-        ] {
-            let mut excuse = Excuse::default();
-            play(&mut excuse, "c");
-            excuse.note_wait(0, Some(SECOND), SECOND);
-            play(&mut excuse, steps);
-            assert_eq!(excuse.applies(), applies, "{steps}");
-        }
-    }
-
-    #[test]
-    fn a_lost_connection_excuses_a_worker_that_still_takes_jobs() {
+    fn an_unrelated_error_does_not_end_the_excuse_of_a_lost_connection() {
         let mut excuse = Excuse::default();
         excuse.note_reply(0, Some(ErrorClass::ConnectionLost), 0);
-        play(&mut excuse, "cC!cC!");
-        assert!(excuse.applies());
+        excuse.note_reply(0, Some(ErrorClass::Serialization), SECOND);
+        assert!(excuse.applies() && !excuse.rests_on_timeout());
     }
 
     #[test]

@@ -23,7 +23,7 @@ use super::commits;
 use super::history::{Histories, Input, StepId};
 use crate::explore::calls::RecordedCall;
 use crate::explore::process::{Ended, end_added_transactions, report, rewritten, send};
-use crate::explore::requests::{listens, sql_of};
+use crate::explore::requests::listens;
 use crate::explore::seeds::instance_number;
 use crate::explore::waiting::{cut_off, notification};
 
@@ -243,9 +243,6 @@ async fn follow(
         if step.is_unhandled_signal {
             host.note_unhandled_signal();
         }
-        if !behavior.events.is_empty() || !behavior.calls.is_empty() {
-            excuse.note_event();
-        }
         // The end of a connection in an outage rolls its transaction back.
         if !matches!(step.input, Input::Disruption(_)) {
             end_added_transactions(&mut idle, behavior, true).await;
@@ -265,7 +262,6 @@ async fn follow(
         for (at, request) in &behavior.requests {
             listening.extend(listens(request).then_some(*at));
             sent_at.insert(*at, since);
-            excuse.note_request(*at, sql_of(request));
             if producer.is_some() {
                 requests.insert(*at, request.clone());
             }
@@ -398,7 +394,6 @@ async fn follow(
             }
             let error = reply.response.error().map(|error| error.class);
             excuse.note_reply(sent_at.remove(&at).unwrap_or(now), error, now);
-            excuse.note_results(at, reply.response.replies());
             if let Some(producer) = &mut producer
                 && let Some(request) = requests.remove(&at)
             {

@@ -27,13 +27,13 @@ use rowlock_model::fault::FailureOutcome;
 use self::fate::Fate;
 use self::handler::Handler;
 pub(crate) use self::retry::is_retried;
-use self::rows::Course;
+use self::rows::{Course, is_ascending};
 pub(crate) use self::shared::is_shared_failure;
 use self::trace::{FollowedRow, Link, Role};
 use crate::history::Entry;
 use crate::time::{FINAL_SETTLING, SETTLING};
 
-const UNCLEAR_ROWS: &str = "a failed job was not retried, and its rows do not show whether the failure is recorded; \
+pub(crate) const UNCLEAR_ROWS: &str = "a failed job was not retried, and its rows do not show whether the failure is recorded; \
                             give such a job a state of its own, or store its ID in a table of failures";
 
 const BUFFERED_EVENT: &str = "the event of a failed job appeared together with a later one, although the job was not \
@@ -48,6 +48,8 @@ pub(crate) struct Account {
     pub(crate) doubt: Option<&'static str>,
     /// If the failure is recorded only in other rows than the job's own, the columns in which those name the job.
     links: Vec<Link>,
+    /// Whether each of those is the only link of its table, and a success fills it too.
+    has_routine_links: bool,
 }
 
 impl Account {
@@ -72,6 +74,12 @@ impl Account {
         let second = Course::of(entries, Handler::of_last_episode(entries)?);
         let is_chance = !self.links.is_empty() && self.links.iter().all(|it| second.refutes(*it));
         is_chance.then_some(UNCLEAR_ROWS)
+    }
+
+    /// Returns whether the record may name the job only with a serial ID of its own, as far as `entries` show. A table
+    /// that gets one row for each job keeps pace with the IDs of the jobs, until one job overtakes another.
+    pub(crate) fn may_rest_on_serial(&self, entries: &[Entry]) -> bool {
+        self.has_routine_links && self.links.iter().all(|it| is_ascending(*it, entries))
     }
 }
 
@@ -140,7 +148,12 @@ impl Aftermath {
         if fates.contains(&(Role::Own, Fate::Recorded)) {
             FailureOutcome::Recorded.into()
         } else if has(Fate::Recorded) {
+            links.sort();
+            links.dedup();
             Account {
+                has_routine_links: !links.is_empty()
+                    && links.is_sorted_by(|a: &Link, b| a.table < b.table)
+                    && links.iter().all(|it| success.has_link(*it)),
                 links,
                 ..FailureOutcome::Recorded.into()
             }

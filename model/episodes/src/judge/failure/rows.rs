@@ -12,7 +12,7 @@ use rowlock_model::Value;
 use super::handler::{Handler, start_of_episode};
 use super::trace::{FollowedRow, Link, Role, Trace, Version};
 use super::values::{Form, is_current_time, is_opaque, words};
-use crate::history::{Ending, Entry, Record, Writer};
+use crate::history::{Ending, Entry, Record, RowChange, Writer};
 use crate::time::SETTLING;
 
 /// A row that is inserted after the handler, and either names the job or has a binary value that may do so.
@@ -236,14 +236,32 @@ impl Course {
         insertions.any(|it| it.table == other.table && it.values == other.values)
     }
 
+    /// Returns whether a row names the job in the column of `link`.
+    pub(super) fn has_link(&self, link: Link) -> bool {
+        let followed = self.rows.iter().map(|row| &row.links);
+        let inserted = self.insertions.iter().map(|it| &it.links);
+        followed.chain(inserted).any(|it| it.contains(&link))
+    }
+
     /// Returns whether the table of `link` has changed after the handler, without naming the job in that column.
     pub(super) fn refutes(&self, link: Link) -> bool {
-        let mut links = self.rows.iter().map(|row| &row.links);
-        let mut inserted = self.insertions.iter().map(|it| &it.links);
-        self.anonymous_tables.contains(&link.table)
-            && !links.any(|it| it.contains(&link))
-            && !inserted.any(|it| it.contains(&link))
+        self.anonymous_tables.contains(&link.table) && !self.has_link(link)
     }
+}
+
+/// Returns whether each row that `entries` insert has a greater integer in the column of `link` than the row before it.
+pub(super) fn is_ascending(link: Link, entries: &[Entry]) -> bool {
+    let changes = entries.iter().flat_map(|entry| match &entry.record {
+        Record::Changed { changes, .. } => &changes[..],
+        _ => &[],
+    });
+    let inserted = changes.filter(|it| it.table == link.table && it.old.is_none());
+    let number = |change: &RowChange| match change.new.as_ref()?.get(link.column)? {
+        Value::Int(number) => Some(*number),
+        _ => None,
+    };
+    let numbers: Option<Vec<i64>> = inserted.map(number).collect();
+    numbers.is_some_and(|numbers| numbers.is_sorted_by(|a, b| a < b))
 }
 
 /// Returns for how long after the time `since` the `entries` show all changes.

@@ -267,6 +267,18 @@ fn an_error_beside_a_claim_is_a_record_only_if_the_claim_ends() {
 }
 
 #[test]
+fn an_error_beside_a_number_that_the_claim_has_set_may_hide_a_running_state() {
+    for claim in [
+        "job attempts=1 owner=me",
+        "job attempts=1 owner=me due=now+30",
+    ] {
+        queue(claim, "job -")
+            .gives("unknown", &["job owner=null error=boom"])
+            .gives(RECORDED, &["job owner=null attempts=3", "job flag=true"]);
+    }
+}
+
+#[test]
 fn a_release_is_no_record() {
     queue("job owner=me", "job -").gives("lost", &["job owner=null"]);
     queue("job owner=me attempts=1", "job -").gives("unknown", &["job owner=null"]);
