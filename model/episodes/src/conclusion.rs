@@ -68,14 +68,14 @@ pub(crate) fn conclude(
     // The runs of the shrinker must not count.
     let mut tally = std::mem::take(&mut run.trials.judge.tally);
     run.trials.judge.tally.handlers.clone_from(&tally.handlers);
-    if let Some(worker) = tally.unexplained_exit.take() {
+    for (row, worker) in std::mem::take(&mut tally.unexplained_exits) {
         let text = format!(
-            "{worker} exited with an error after a slow statement, although there was no fault; that is a \
+            "{worker} exited with an error after a slow statement, although no fault had slowed it; that is a \
              bug unless the worker has timed out and may fail"
         );
         tally
             .faults
-            .row(None)
+            .row(row)
             .add_note(RowNote::UnexplainedExit, text);
     }
     profile

@@ -325,6 +325,10 @@ pub trait Testbed: Reporting {
     /// Returns whether the session of a connection holds a transaction or a lock.
     fn holds_resource(&self, connection: usize) -> bool;
 
+    /// Returns whether the database can number the new rows of a [table](RowChange::table) in the column at this position,
+    /// as it does for `serial` and `AUTO_INCREMENT`. On PostgreSQL, any default counts, since it may call a sequence.
+    fn is_serial(&self, table: u32, column: usize) -> bool;
+
     /// Returns the timers of the processes, each as its process and the time at which it is due.
     fn timers(&self) -> Vec<(usize, i64)>;
 
@@ -440,6 +444,8 @@ pub struct RecordedTable {
     pub columns: Vec<Arc<str>>,
     /// The names of the columns of the primary key. There are none if the table has no such key.
     pub key: Vec<Arc<str>>,
+    /// The names of the [serial](Testbed::is_serial) columns.
+    pub serials: Vec<Arc<str>>,
 }
 
 impl RecordedTable {

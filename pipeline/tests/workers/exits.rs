@@ -7,12 +7,15 @@ use rowlock_scripted::Process;
 use rowlock_scripted::postgres::{Connection, Error};
 
 use crate::check::{Check, Outcome};
-use crate::poller::{DELETE, finish, ids, lease, queue, queue_with, report_handled, run, sleep};
+use crate::poller::{
+    DELETE, claim, finish, ids, lease, queue, queue_with, report_handled, run, sleep,
+};
 
-/// The slow statement lasts longer than a tick, so it could have caused a timeout. The exit follows within a minute.
+/// The slow statement lasts longer than a tick, so it could have caused a timeout. The worker exits after a job whose
+/// attempt has the number `attempt`, which is 2 only after a fault.
 #[test]
-fn a_slow_statement_does_not_excuse_an_exit_without_a_fault() {
-    async fn main(process: Process) -> Outcome {
+fn a_slow_statement_that_no_fault_has_caused_does_not_excuse_an_exit() {
+    async fn main(process: Process, attempt: i64) -> Outcome {
         let ticker = process.clone();
         process.spawn(async move {
             loop {
@@ -20,22 +23,29 @@ fn a_slow_statement_does_not_excuse_an_exit_without_a_fault() {
             }
         });
         let db = &mut Connection::open(&process).await?;
+        run(db, "SELECT pg_sleep(6)").await?;
+        let assignments = "due = now() + interval '5 minutes', attempts = attempts + 1";
         loop {
-            run(db, "SELECT pg_sleep(6)").await?;
-            let start = process.monotonic_clock();
-            while process.monotonic_clock() - start < Duration::from_secs(30) {
-                if let Some(job) = ids(db, &lease("5 minutes", 1), &[]).await?.pop() {
-                    finish(&process, db, job).await?;
+            if let Some(job) = ids(db, &claim(assignments, "due <= now()", 1), &[])
+                .await?
+                .pop()
+            {
+                let attempts = ids(db, "SELECT attempts FROM job WHERE id = $1", &[&job]).await?;
+                finish(&process, db, job).await?;
+                if attempts == [attempt] {
                     return Err(Error::Io);
                 }
-                sleep(&process, 5.0).await;
             }
+            sleep(&process, 5.0).await;
         }
     }
-    let report = queue().workers(main).faults("none").budget(4_000).run();
-    report
-        .assert_inconclusive("the result is unknown for `none`")
-        .assert_says("exited with an error after a slow statement");
+    for (attempt, row) in [(1, "none"), (2, "crash")] {
+        let check = queue().workers(move |process| main(process, attempt));
+        let report = check.faults(row).budget(4_000).run();
+        report
+            .assert_inconclusive(&format!("the result is unknown for `{row}`"))
+            .assert_says("exited with an error after a slow statement");
+    }
 }
 
 /// The worker notes a slow claim, and exits once its health check has seen that. It handles another job before then.

@@ -218,24 +218,28 @@ fn an_inserted_counter_does_not_account_for_the_job() {
         .assert_says("its rows do not show whether the failure is recorded");
 }
 
-/// Both tables get one row for each job, whose first column equals the job's ID as long as the jobs keep their order.
+/// Both tables get one row for each job, whose first column equals the job's ID.
 #[test]
 fn the_serial_id_of_a_row_of_statistics_does_not_name_the_job() {
-    let report = |on_success, on_error| {
+    let report = |id, on_success, on_error| {
         let worker = Worker {
             acknowledgment: Some(on_success),
             ..Worker::new(OnError::Send(on_error))
         };
-        let check = queue_with("CREATE TABLE result (id serial, state text)");
+        let check = queue_with(&format!(
+            "CREATE TABLE result (id {id} PRIMARY KEY, state text)"
+        ));
         worker.add_to(check).sweep(Error).run()
     };
     report(
+        "serial",
         "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result (state) VALUES ('done')",
         "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result (state) VALUES ('failed')",
     )
     .assert_says("error unknown")
     .assert_says("its rows do not show whether the failure is recorded");
     report(
+        "int",
         "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result VALUES ($1, 'done')",
         "WITH gone AS (DELETE FROM job WHERE id = $1) INSERT INTO result VALUES ($1, 'failed')",
     )

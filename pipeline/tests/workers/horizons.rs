@@ -52,6 +52,28 @@ fn maintenance_that_counts_its_polls_recovers_and_repeats_a_job() {
     report.assert_passes("none: once; crash: twice");
 }
 
+/// The workers first write their statistics after twenty minutes, which is of no concern to the lost job.
+#[test]
+fn a_periodic_write_does_not_extend_the_counterexample_of_a_lost_job() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            for _ in 0..1_200 {
+                for job in ids(db, &lease("100 years", 1), &[]).await? {
+                    finish(&process, db, job).await?;
+                }
+                sleep(&process, 1.0).await;
+            }
+            run(db, "UPDATE statistics SET rounds = rounds + 1").await?;
+        }
+    }
+    let check = queue_with("CREATE TABLE statistics AS SELECT 0 AS rounds");
+    let report = check.workers(main).sweep(Crash).run();
+    report.assert_fails("none: once; crash: NEVER");
+    let lines = report.verbose_text().lines().count();
+    assert!(lines < 300, "the report has {lines} lines");
+}
+
 /// The horizon of these workers takes 120,000 steps.
 fn busily_abandoning(budget: u32) -> Check {
     abandoning(0.12).check().faults("crash").budget(budget)

@@ -248,7 +248,7 @@ impl Tables {
         Ok(found.rows.iter().map(|row| row[1..].to_vec()).collect())
     }
 
-    /// Reads which tables exist now, and their primary keys.
+    /// Reads which tables exist now, and their primary keys and serial columns.
     fn list(&mut self) -> Result<(), DbError> {
         let listed = self.session.query(self.info.tables, &[])?;
         let columns = self.session.query(self.info.columns, &[])?;
@@ -267,12 +267,13 @@ impl Tables {
                     });
                     self.contents.known.len() - 1
                 });
-            let key = columns
-                .rows
-                .iter()
-                .filter(|column| column[0] == row[0] && column[3] == Value::Int(1));
-            self.contents.known[number].key =
-                key.map(|column| column[2].to_string().into()).collect();
+            let with_flag = |at: usize| {
+                let all = columns.rows.iter();
+                let own = all.filter(|column| column[0] == row[0] && column[at] == Value::Int(1));
+                own.map(|column| column[2].to_string().into()).collect()
+            };
+            self.contents.known[number].key = with_flag(3);
+            self.contents.known[number].serials = with_flag(6);
             let copy = earlier.iter_mut().find(|table| table.number == number);
             self.contents.watched.push(Watched {
                 number,

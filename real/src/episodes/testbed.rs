@@ -15,8 +15,8 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{self, Enqueue, When};
 use rowlock_testbed::SeriesId;
 use rowlock_testbed::{
-    Abort, Command, Effects, Error, FailedRun, PlaceKind, Process, Reporting, RequestText, Role,
-    Session, ShownJob, StepKind, Testbed, Topic,
+    Abort, Command, Effects, Error, FailedRun, PlaceKind, Process, RecordedTable, Reporting,
+    RequestText, Role, Session, ShownJob, StepKind, Testbed, Topic,
 };
 
 use super::EpisodeOptions;
@@ -195,6 +195,22 @@ impl Testbed for ProxyTestbed<'_> {
 
     fn dialect(&self) -> Dialect {
         self.options.case.database
+    }
+
+    fn is_serial(&self, table: u32, column: usize) -> bool {
+        let has = |tables: &[RecordedTable]| {
+            let table = &tables[table as usize];
+            table
+                .columns
+                .get(column)
+                .is_some_and(|it| table.serials.contains(it))
+        };
+        let run = self.run();
+        let on_server = run
+            .tables
+            .as_ref()
+            .map(|it| has(&it.borrow().contents.known));
+        on_server.unwrap_or_else(|| run.file.as_ref().is_some_and(|it| has(&it.tables)))
     }
 
     fn has_contract(&self) -> bool {

@@ -509,6 +509,12 @@ pub trait Audit {
         "*".to_owned()
     }
 
+    /// Returns whether a sequence or `AUTO_INCREMENT` can fill a column. The table and the position of the column
+    /// are those of a traced write.
+    fn is_serial(&self, _table: u32, _column: usize) -> bool {
+        false
+    }
+
     /// Returns the tracer that records the reads and writes of statements, or `None` if the server
     /// does not support tracing.
     fn tracer(&mut self) -> Option<&mut Tracer>;

@@ -896,6 +896,11 @@ impl Audit for MySql {
         self.user_tables()
     }
 
+    fn is_serial(&self, table: u32, column: usize) -> bool {
+        let mut tables = self.store.schema().tables_by_name();
+        tables.any(|it| it.table.id.0 == table && it.table.auto_increment() == Some(column))
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         Some(&mut self.store.world.trace)
     }

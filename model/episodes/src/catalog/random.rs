@@ -192,17 +192,6 @@ impl Catalog {
         plan.rules.extend(later_jobs);
     }
 
-    /// Returns the plans of a run in which a job overtakes another at the first of the `polls`. The run ends soon even
-    /// if the workers lose a job that commits late.
-    pub(crate) fn overtaking(&self, polls: &[u64]) -> Vec<Plan> {
-        let mut plan = self.fixed(0);
-        self.overlap_commits(&mut plan, polls, 0);
-        plan.settling.micros = SETTLING;
-        plan.rules
-            .push(Trigger::JobWaiting(LONG_SETTLING).then(Action::End));
-        vec![self.fixed(1), plan]
-    }
-
     /// Returns the plan of an episode in which one worker starts only when another has claimed the job, as when a
     /// deployment adds a worker. Returns `None` if `path` has no claim, or if the program has only one instance.
     pub(crate) fn late_worker(&self, path: &JobPath) -> Option<Plan> {

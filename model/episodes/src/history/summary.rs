@@ -42,6 +42,11 @@ pub(crate) struct InjectedFault {
 }
 
 impl InjectedFault {
+    /// Returns whether the fault can make a statement of any worker wait.
+    pub(crate) fn can_slow_reply(&self) -> bool {
+        matches!(self.fault.kind(), FaultKind::Delay | FaultKind::Outage)
+    }
+
     /// Returns for how long the fault has lasted at the time `now`.
     pub(crate) fn micros(&self, now: i64) -> i64 {
         self.until.unwrap_or(now) - self.since

@@ -36,7 +36,7 @@ pub(crate) use self::control::{
     ControlResult, Testimony, conclude_second_attempt, conclude_without_faults, second_attempt,
     without_faults,
 };
-pub(crate) use self::failure::{Account, Aftermath, UNCLEAR_ROWS, is_retried, is_shared_failure};
+pub(crate) use self::failure::{Account, Aftermath, is_retried, is_shared_failure};
 pub(crate) use self::judgment::{Control, Finding, Judgment, Stall, Unknown};
 pub(crate) use self::places::Places;
 use self::suggestion::Skips;

@@ -1,7 +1,7 @@
 //! Adds up the entries of all runs of a series: the rows of the table, the counts for the scope, and what
 //! later episodes need to know about the workers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::episodes::LiveCounts;
@@ -41,8 +41,8 @@ pub(crate) struct Tally {
     /// The rows of the table in which a worker has exited because of an error, and not because of a
     /// shutdown, and was to be started again.
     pub(crate) rows_with_restart: BTreeSet<Option<FaultKind>>,
-    /// A worker that has had a [doubtful exit](Record::DoubtfulExit) although nothing had disturbed the run.
-    pub(crate) unexplained_exit: Option<Arc<str>>,
+    /// For each row, a worker that has had a [doubtful exit](Record::DoubtfulExit) although no fault had slowed a reply.
+    pub(crate) unexplained_exits: BTreeMap<Option<FaultKind>, Arc<str>>,
     /// The plan of the first episode that has repeated its job only after its delay was over. That shows
     /// nothing about how long the delay must be.
     pub(crate) unmeasured_delay: Option<Plan>,
@@ -183,9 +183,11 @@ impl Tally {
                 self.evidence.restarted.insert(*worker);
             }
             Record::DoubtfulExit { worker }
-                if summary.faults.is_empty() && !summary.has_stopped_workers() =>
+                if !summary.faults.iter().any(InjectedFault::can_slow_reply)
+                    && !summary.has_stopped_workers() =>
             {
-                self.unexplained_exit = Some(Arc::clone(roster.name(*worker)));
+                let name = Arc::clone(roster.name(*worker));
+                self.unexplained_exits.insert(summary.last_kind(), name);
             }
             Record::Reached { worker, place } => self.learn_place(*worker, *place, summary, roster),
             Record::Error { worker, error, .. } => {

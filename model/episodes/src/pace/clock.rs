@@ -7,7 +7,7 @@
 
 use rowlock_model::fault::FaultKind;
 
-use super::{Next, Pace, ServerTimers, Situation, is_long_quiet, punctual_steps};
+use super::{Next, Pace, QUIET_STEPS_MAX, ServerTimers, Situation, is_long_quiet, punctual_steps};
 use crate::history::{Horizon, LossEvidence, Position, Summary};
 use crate::judge::Judge;
 use crate::plan::{Order, Plan};
@@ -137,10 +137,16 @@ impl Pace {
         let quiet_from = *self.lull.quiet_from.get_or_insert(here);
         let has_new_writer = std::mem::take(&mut self.episode.has_new_writer);
         let is_past_horizon = summary.plan().is_exact() && !summary.is_exact();
-        if has_new_writer && !judge.exceeds_bounds() && !is_past_horizon {
-            self.episode.last_change = Some(here);
-        }
         let quiet_steps = situation.steps - quiet_from.steps;
+        if has_new_writer && !judge.exceeds_bounds() && !is_past_horizon {
+            let states = summary.unfinished_states();
+            if quiet_steps <= QUIET_STEPS_MAX || states != self.episode.changed_states {
+                self.episode.last_change = Some(here);
+                self.episode.changed_states = states;
+            }
+        } else if quiet_steps == 0 {
+            self.episode.changed_states = summary.unfinished_states();
+        }
         let quiet = self.quiet_time(summary, now, quiet_steps);
         let is_silent = self.count_round(situation);
         self.episode.is_in_horizon = self.needs_horizon(judge, situation, quiet_from);

@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::fault::FaultKind;
 
 use super::history::{
-    Ending, Entry, EventRole, Horizon, LostJob, Position, REPETITIONS_MAX, Record, Summary,
+    Ending, Entry, EventRole, Horizon, JobState, LostJob, Position, REPETITIONS_MAX, Record,
+    Summary,
 };
 use super::plan::{Action, Plan, Punctuality};
 use super::time::{LOST_AFTER, SECOND, SETTLING};
@@ -110,8 +111,11 @@ struct EpisodePace {
     /// first time since the last progress.
     ///
     /// A job can be claimed or abandoned without any event, so the counterexample for a lost job is
-    /// shown up to this point. Heartbeats repeat the same statements, and therefore do not move it.
+    /// shown up to this point. Heartbeats repeat the same statements, and therefore do not move it. After a long
+    /// wait, only a write to an unfinished job does, since an hourly task would add an hour of polls to that run.
     last_change: Option<Position>,
+    /// The states of the unfinished jobs at `last_change`.
+    changed_states: Vec<JobState>,
     /// The digests of the statements that have returned or changed rows.
     fruitful: BTreeSet<u64>,
     /// Whether a worker has reported an event or changed rows.

@@ -14,16 +14,22 @@ use crate::catalog::AimedFault;
 use crate::catalog::failure::Retry;
 use crate::catalog::sweep::BATCH_JOBS;
 use crate::history::Strike;
-use crate::judge::{
-    Account, Aftermath, Judgment, UNCLEAR_ROWS, Unknown, is_retried, is_shared_failure,
-};
+use crate::judge::{Account, Aftermath, Judgment, Unknown, is_retried, is_shared_failure};
 use crate::plan::{Action, Plan, Trigger};
 
 /// The findings about a job whose handler has failed.
 struct Examination {
     account: Account,
-    /// Whether the workers are known to continue with later jobs.
-    takes_later_jobs: bool,
+    later_jobs: LaterJobs,
+}
+
+/// What becomes of the jobs that follow a failed one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LaterJobs {
+    Taken,
+    Blocked,
+    /// The worker cannot be tested alone.
+    Untested,
 }
 
 impl SeriesRun<'_> {
@@ -41,9 +47,7 @@ impl SeriesRun<'_> {
             return Ok(strike);
         }
         let examination = self.examine_failure(kind)?;
-        let is_chance = self.may_rest_on_serial(&examination.account)?;
-        let doubt = is_chance.then_some(UNCLEAR_ROWS);
-        if self.note_doubt(kind, examination.account.doubt.or(doubt)) {
+        if self.note_doubt(kind, examination.account.doubt) {
             return Ok(strike);
         }
         let mut outcome = examination.account.outcome;
@@ -61,7 +65,7 @@ impl SeriesRun<'_> {
         let mut outcome = outcome.unwrap_or(FailureOutcome::Retried);
         let mut strike = Strike::Hit;
         match outcome {
-            _ if !examination.takes_later_jobs => {}
+            _ if examination.later_jobs == LaterJobs::Blocked => {}
             FailureOutcome::TreatedAsSuccess => {}
             FailureOutcome::Retried => {
                 self.note_outcome(kind, outcome);
@@ -70,7 +74,7 @@ impl SeriesRun<'_> {
                 strike = self.play_failure(BATCH_JOBS, aimed, Retry::Required)?;
             }
             FailureOutcome::Recorded | FailureOutcome::NotRetried => {
-                strike = self.play_batch_without_retry(aimed)?;
+                strike = self.play_batch_without_retry(aimed, examination.later_jobs)?;
                 let entries = self.trials.judge.history().entries();
                 self.note_doubt(kind, examination.account.doubt_after(entries));
                 // A later job could have the same key as the failed one, and rightly wait behind it.
@@ -82,20 +86,6 @@ impl SeriesRun<'_> {
         }
         self.note_outcome(kind, outcome);
         Ok(strike)
-    }
-
-    /// Returns whether `account` [may rest on a serial ID](Account::may_rest_on_serial) in the current run, and also in one
-    /// in which a job overtakes another, if the producer can arrange that.
-    fn may_rest_on_serial(&mut self, account: &Account) -> Result<bool, Halt> {
-        let is_suspect =
-            |run: &Self| account.may_rest_on_serial(run.trials.judge.history().entries());
-        let habits = self.profile.habits.get();
-        if let Some(habits) = habits.filter(|it| it.can_commit_late && is_suspect(self)) {
-            let plans = self.catalog.overtaking(&habits.polls);
-            self.trials.run(Trial::uncounted(plans, Start::Next))?;
-            self.trials.close();
-        }
-        Ok(is_suspect(self))
     }
 
     /// Returns whether a witness retries the job that `aimed` makes fail, although a skipped day has not.
@@ -124,22 +114,33 @@ impl SeriesRun<'_> {
     }
 
     /// Lets the first job of a batch fail, which need not be retried. The other must be handled, but the row is only
-    /// unknown if the queue has recorded the failure for both.
-    fn play_batch_without_retry(&mut self, aimed: AimedFault) -> Result<Strike, Halt> {
-        match self.play_failure(BATCH_JOBS, aimed, Retry::Optional) {
+    /// unknown if the queue has recorded the failure for both, or if `later_jobs` may be meant to wait.
+    fn play_batch_without_retry(
+        &mut self,
+        aimed: AimedFault,
+        later_jobs: LaterJobs,
+    ) -> Result<Strike, Halt> {
+        let kind = aimed.fault.kind();
+        let failure = match self.play_failure(BATCH_JOBS, aimed, Retry::Optional) {
             Err(Halt::Failed(failure))
                 if failure.finding.property.is_stated_as(NO_JOB_IS_LOST)
-                    && failure.finding.stall.is_none()
-                    && is_shared_failure(failure.history.last_episodes(1)) =>
+                    && failure.finding.stall.is_none() =>
             {
-                let text = "a second job was given up together with the failed one; that is correct only \
-                            if one call of your handler gets several jobs";
-                let row = self.trials.judge.tally.faults.row(Some(aimed.fault.kind()));
-                row.add_note(RowNote::SharedFailure, text.to_owned());
-                Ok(Strike::Hit)
+                failure
             }
-            result => result,
+            result => return result,
+        };
+        if is_shared_failure(failure.history.last_episodes(1)) {
+            let text = "a second job was given up together with the failed one; that is correct only \
+                        if one call of your handler gets several jobs";
+            self.row(Some(kind))
+                .add_note(RowNote::SharedFailure, text.to_owned());
+        } else if later_jobs == LaterJobs::Untested {
+            self.note_blocked_queue(kind);
+        } else {
+            return Err(Halt::Failed(failure));
         }
+        Ok(Strike::Hit)
     }
 
     /// Plays one episode with a failing handler.
@@ -161,16 +162,16 @@ impl SeriesRun<'_> {
         let Some(&(worker, _)) = summary.exempt.last() else {
             return Ok(Examination {
                 account: Account::of_handled(self.trials.judge.history().entries()),
-                takes_later_jobs: true,
+                later_jobs: LaterJobs::Taken,
             });
         };
         let number = summary.number;
         let mut plans = summary.plans.clone();
         let aftermath = Aftermath::of(self.trials.judge.history().entries());
-        let takes_later_jobs = self.takes_later_job(worker, kind)?;
+        let later_jobs = self.offer_later_job(worker, kind)?;
         // A queue that handles the job as soon as another arrives had meant to retry it, but has set no timer.
         let summary = self.trials.judge.summary();
-        let is_overdue = takes_later_jobs
+        let is_overdue = later_jobs == LaterJobs::Taken
             && is_retried(self.trials.judge.history().entries())
             && !summary.episode.has_planned_crash;
 
@@ -182,30 +183,35 @@ impl SeriesRun<'_> {
         let judgment = self.trials.run(Trial::new(plans, Start::SameAs(number)))?;
         self.resolve(judgment)?;
         let success = Aftermath::of(self.trials.judge.history().entries());
-        let account = (!is_overdue).then(|| aftermath.compare(&success));
+        let testbed = &self.trials.runner.testbed;
+        let is_serial = |table, column| testbed.is_serial(table, column);
+        let account = (!is_overdue).then(|| aftermath.compare(&success).without_serials(is_serial));
         Ok(Examination {
             account: account.unwrap_or_default(),
-            takes_later_jobs,
+            later_jobs,
         })
     }
 
-    /// Gives `worker`, whose handler has failed, a solo. Returns whether it has handled the job of that solo, and adds
-    /// a note to the row of `kind` if it has not.
-    fn takes_later_job(&mut self, worker: usize, kind: FaultKind) -> Result<bool, Halt> {
+    /// Gives `worker`, whose handler has failed, a solo. Adds a note to the row of `kind` unless it handles the job.
+    fn offer_later_job(&mut self, worker: usize, kind: FaultKind) -> Result<LaterJobs, Halt> {
         match self.run_solo(worker) {
-            Ok(()) => return Ok(true),
+            Ok(()) => Ok(LaterJobs::Taken),
             Err(Halt::Unknown(Unknown::LostAlone(_))) => {
-                let text = "later jobs wait behind the failed one, even after a restart; that is correct \
-                            only if your queue must keep its jobs in order";
-                let row = self.trials.judge.tally.faults.row(Some(kind));
-                row.add_note(RowNote::BlockedQueue, text.to_owned());
+                self.note_blocked_queue(kind);
+                Ok(LaterJobs::Blocked)
             }
             Err(Halt::Unknown(Unknown::FailsAlone(_))) => {
                 self.note_untested(Some(kind), worker, "it cannot finish a job alone");
+                Ok(LaterJobs::Untested)
             }
-            Err(halt) => return Err(halt),
+            Err(halt) => Err(halt),
         }
-        Ok(false)
+    }
+
+    fn note_blocked_queue(&mut self, kind: FaultKind) {
+        let text = "later jobs wait behind the failed one; that is correct only if your queue must keep its jobs in order";
+        self.row(Some(kind))
+            .add_note(RowNote::BlockedQueue, text.to_owned());
     }
 
     /// Makes the row of `kind` unknown and ends the run, if there is a `doubt`. Returns whether there is one.
@@ -276,11 +282,16 @@ impl SeriesRun<'_> {
             return Ok(false);
         };
         last.rules.extend(Retry::Awaited.rule());
-        let is_accounted = matches!(self.rerun_saved(&lenient)?, Judgment::Passed)
-            && matches!(
-                self.examine_failure(fault.kind())?.account.outcome,
-                Some(FailureOutcome::Recorded | FailureOutcome::NotRetried)
-            );
-        Ok(is_accounted)
+        if !matches!(self.rerun_saved(&lenient)?, Judgment::Passed) {
+            return Ok(false);
+        }
+        let account = self.examine_failure(fault.kind())?.account;
+        if let Some(doubt) = account.doubt {
+            return Err(Halt::Stopped(doubt.to_owned()));
+        }
+        Ok(matches!(
+            account.outcome,
+            Some(FailureOutcome::Recorded | FailureOutcome::NotRetried)
+        ))
     }
 }

@@ -6,7 +6,7 @@
 //! the worker until it exits.
 //!
 //! A slow reply only may have made the worker time out, and it also occurs without a fault, when a statement waits for a
-//! lock. The judge therefore accepts that excuse only in a run with a fault.
+//! lock. The judge therefore accepts that excuse only in a run with a fault that can slow a reply.
 
 use rowlock_model::ErrorClass;
 use rowlock_model::client_action::Disruption;

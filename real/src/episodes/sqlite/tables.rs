@@ -19,17 +19,17 @@ pub(super) fn number(
     if let Some(at) = known.iter().position(is_same) {
         return Ok(at);
     }
-    let sql = "SELECT name FROM pragma_table_info(?) WHERE pk > 0";
+    let sql = "SELECT name, upper(type) = 'INTEGER' FROM pragma_table_info(?) WHERE pk > 0";
     let key = execution.observe(sql, &[Value::text(&*table.name)]);
     let key = key.map_err(Halt::server("cannot read the tables"))?;
+    let names = Vec::from_iter(key.rows.iter().map(|row| row[0].to_string().into()));
+    // An `INTEGER PRIMARY KEY` is the rowid.
+    let is_serial = matches!(&key.rows[..], [only] if only[1] == Value::Int(1));
     known.push(RecordedTable {
         name: table.name.clone(),
         columns: table.columns.to_vec(),
-        key: key
-            .rows
-            .iter()
-            .map(|row| row[0].to_string().into())
-            .collect(),
+        serials: if is_serial { names.clone() } else { Vec::new() },
+        key: names,
     });
     Ok(known.len() - 1)
 }

@@ -283,7 +283,7 @@ pub(crate) struct DbmsInfo {
     /// A query that returns one row for each column of a table. Its values are the table's name as
     /// shown to users, the table's name as written in SQL, the column's name, whether it is part of
     /// the primary key, whether it is a generated column, and the table that its foreign key refers
-    /// to, if any.
+    /// to, if any. On PostgreSQL, a last value says whether it has a default or is an identity column.
     pub(crate) columns: &'static str,
     /// A query that lists the sequences that have been used, each with the last value that it has
     /// returned.

@@ -79,7 +79,8 @@ const INFO: DbmsInfo = DbmsInfo {
             EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary AND attnum = ANY (indkey))::int,
             (attgenerated <> '')::int,
             (SELECT min(parent.relname::text) FROM pg_constraint JOIN pg_class parent ON parent.oid = confrelid
-                WHERE conrelid = c.oid AND attnum = ANY (conkey))
+                WHERE conrelid = c.oid AND attnum = ANY (conkey)),
+            (atthasdef OR attidentity <> '')::int
         FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
         WHERE c.oid >= 16384 AND relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped",
     sequences: Some("

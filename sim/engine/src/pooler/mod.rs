@@ -666,6 +666,10 @@ impl<D: Poolable> Audit for Pooler<D> {
         self.db.select_list(table)
     }
 
+    fn is_serial(&self, table: u32, column: usize) -> bool {
+        self.db.is_serial(table, column)
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         self.db.tracer().and(Some(&mut self.trace))
     }

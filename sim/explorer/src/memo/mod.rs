@@ -333,6 +333,10 @@ impl Audit for Memoized {
         self.0.borrow_mut().catch_up().select_list(table)
     }
 
+    fn is_serial(&self, table: u32, column: usize) -> bool {
+        self.0.borrow_mut().catch_up().is_serial(table, column)
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         self.0.get_mut().catch_up().tracer()
     }

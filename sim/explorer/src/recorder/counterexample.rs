@@ -18,6 +18,10 @@ use crate::property::check::PropertyChecker;
 use crate::search::replay::ReplayResult;
 use crate::state::global::GlobalState;
 
+/// The number of steps beyond which a counterexample that has a story gets no trace. Each state of a trace has all versions
+/// of all rows, so the cost for workers with heartbeats grows with the square of the steps.
+const TRACED_STEPS_MAX: usize = 5_000;
+
 impl Explorer {
     /// Makes the explorer explain each counterexample after the search, by replaying it and
     /// variations of it. This records the server's rows and locks at each step in
@@ -126,6 +130,9 @@ impl ActiveExploration {
         window_start: Option<&WindowStart>,
     ) -> Vec<InnerBlame> {
         let schedule = &violation.schedule;
+        if violation.story.is_some() && schedule.events.len() > TRACED_STEPS_MAX {
+            return Vec::new();
+        }
         let mut recorder = self.global.start_recording();
         recorder.evidence.window_start = window_start.cloned();
         recorder.evidence.stacks.clone_from(&violation.stacks);

@@ -504,6 +504,10 @@ impl Testbed for Simulator<'_> {
         }
     }
 
+    fn is_serial(&self, table: u32, column: usize) -> bool {
+        self.exploration.global.db.is_serial(table, column)
+    }
+
     fn has_child_event(&self) -> bool {
         self.programs().any(LiveProgram::has_child_event)
     }

@@ -38,6 +38,14 @@ impl Audit for Postgres {
             .unwrap_or_else(|| "*".to_owned())
     }
 
+    fn is_serial(&self, table: u32, column: usize) -> bool {
+        let (schema, _) = self.store.catalog_unrecorded().view(None);
+        let table = schema.tables.values().find(|it| it.id.0 == table);
+        let column = table.and_then(|it| it.columns.get(column));
+        // Any default may call a sequence.
+        column.is_some_and(|it| it.default.is_some())
+    }
+
     fn tracer(&mut self) -> Option<&mut Tracer> {
         Some(&mut self.store.world.trace)
     }

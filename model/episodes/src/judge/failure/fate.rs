@@ -64,12 +64,10 @@ impl Compared<'_> {
         self.is_held() && matches!(values, (Form::Words(first), Form::Words(held)) if first != held)
     }
 
-    /// Returns whether the column still has a number that the claim has put in place of another. That may be the state
-    /// of a running job, or may only count its attempts.
+    /// Returns whether the column still has a number that the claim has set. That may be the state of a running job, or
+    /// may only count its attempts or name its owner.
     fn may_have_running_state(&self) -> bool {
-        let values = (&self.column.first, &self.column.at_handler);
-        self.is_held()
-            && matches!(values, (Form::Number(first), Form::Number(held)) if first != held)
+        self.is_held() && self.column.at_handler.is_number()
     }
 
     /// Returns whether the value has grown by one, as both a counter and a numbered state can.
@@ -155,12 +153,14 @@ impl<'a> Comparison<'a> {
         // Once a lease has expired, only the new value can keep the job from being claimed again.
         let is_free = !self.any(Compared::is_held)
             || self.any(|it| it.is_released() || (it.is_held() && it.column.is_lease));
-        if self.any_news(Compared::is_transition) {
-            Fate::Recorded
-        } else if is_free && self.any(Compared::may_have_running_state) {
-            Fate::Unclear
-        } else if is_free {
-            Fate::Recorded
+        if is_free || self.any_news(Compared::is_transition) {
+            let has_new_state =
+                self.any_news(|it| it.is_switched() || it.is_postponed() || it.column.is_claimed);
+            if has_new_state || !self.any(Compared::may_have_running_state) {
+                Fate::Recorded
+            } else {
+                Fate::Unclear
+            }
         } else if self.any_news(Compared::is_incremented)
             || self.any(|it| it.is_held() && it.column.at_handler.is_time())
         {

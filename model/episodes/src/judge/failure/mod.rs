@@ -27,13 +27,13 @@ use rowlock_model::fault::FailureOutcome;
 use self::fate::Fate;
 use self::handler::Handler;
 pub(crate) use self::retry::is_retried;
-use self::rows::{Course, is_ascending};
+use self::rows::Course;
 pub(crate) use self::shared::is_shared_failure;
 use self::trace::{FollowedRow, Link, Role};
 use crate::history::Entry;
 use crate::time::{FINAL_SETTLING, SETTLING};
 
-pub(crate) const UNCLEAR_ROWS: &str = "a failed job was not retried, and its rows do not show whether the failure is recorded; \
+const UNCLEAR_ROWS: &str = "a failed job was not retried, and its rows do not show whether the failure is recorded; \
                             give such a job a state of its own, or store its ID in a table of failures";
 
 const BUFFERED_EVENT: &str = "the event of a failed job appeared together with a later one, although the job was not \
@@ -48,8 +48,8 @@ pub(crate) struct Account {
     pub(crate) doubt: Option<&'static str>,
     /// If the failure is recorded only in other rows than the job's own, the columns in which those name the job.
     links: Vec<Link>,
-    /// Whether each of those is the only link of its table, and a success fills it too.
-    has_routine_links: bool,
+    /// Those of the `links` that are in [new rows](Course::new_links), and that a success fills too.
+    routine_links: Vec<Link>,
 }
 
 impl Account {
@@ -76,10 +76,16 @@ impl Account {
         is_chance.then_some(UNCLEAR_ROWS)
     }
 
-    /// Returns whether the record may name the job only with a serial ID of its own, as far as `entries` show. A table
-    /// that gets one row for each job keeps pace with the IDs of the jobs, until one job overtakes another.
-    pub(crate) fn may_rest_on_serial(&self, entries: &[Entry]) -> bool {
-        self.has_routine_links && self.links.iter().all(|it| is_ascending(*it, entries))
+    /// Disregards the links that may be a row's own ID, and adds a doubt if no other is left. A table that gets one row
+    /// for each job keeps pace with the IDs of the jobs. `is_serial` takes a table and the position of a column.
+    pub(crate) fn without_serials(mut self, is_serial: impl Fn(u32, usize) -> bool) -> Account {
+        let is_own_id =
+            |it: &Link| self.routine_links.contains(it) && is_serial(it.table, it.column);
+        self.links.retain(|it| !is_own_id(it));
+        if self.links.is_empty() && !self.routine_links.is_empty() {
+            return Account::unclear();
+        }
+        self
     }
 }
 
@@ -148,12 +154,9 @@ impl Aftermath {
         if fates.contains(&(Role::Own, Fate::Recorded)) {
             FailureOutcome::Recorded.into()
         } else if has(Fate::Recorded) {
-            links.sort();
-            links.dedup();
+            let is_routine = |it: &Link| failure.new_links.contains(it) && success.has_link(*it);
             Account {
-                has_routine_links: !links.is_empty()
-                    && links.is_sorted_by(|a: &Link, b| a.table < b.table)
-                    && links.iter().all(|it| success.has_link(*it)),
+                routine_links: links.iter().copied().filter(is_routine).collect(),
                 links,
                 ..FailureOutcome::Recorded.into()
             }

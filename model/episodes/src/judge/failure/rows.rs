@@ -12,7 +12,7 @@ use rowlock_model::Value;
 use super::handler::{Handler, start_of_episode};
 use super::trace::{FollowedRow, Link, Role, Trace, Version};
 use super::values::{Form, is_current_time, is_opaque, words};
-use crate::history::{Ending, Entry, Record, RowChange, Writer};
+use crate::history::{Ending, Entry, Record, Writer};
 use crate::time::SETTLING;
 
 /// A row that is inserted after the handler, and either names the job or has a binary value that may do so.
@@ -30,6 +30,8 @@ pub(super) struct Insertion {
 pub(super) struct Course {
     pub(super) rows: Vec<FollowedRow>,
     pub(super) insertions: Vec<Insertion>,
+    /// The links of the rows that are newer than the job, except the columns whose values the job has stored too.
+    pub(super) new_links: BTreeSet<Link>,
     /// Whether a worker has changed or deleted one of the job's own rows before the end of the handler.
     pub(super) is_taken: bool,
     /// The table, the column and the value of each change that the handler's worker has promptly made in a row that
@@ -202,11 +204,17 @@ impl Course {
         }
         if !before.is_empty() {
             let role = identity.role_of(trace, handler);
+            if let Some((_, links)) = role.as_ref().filter(|_| trace.is_inserted) {
+                let referenced = trace.links(row, |value| identity.references.contains(&value));
+                let links = links.iter().filter(|it| !referenced.contains(it));
+                self.new_links.extend(links);
+            }
             self.rows
                 .extend(role.and_then(|role| trace.follow(role, handler, since)));
             return;
         }
         let links = trace.links(row, |value| identity.has_key(value));
+        self.new_links.extend(&links);
         if !links.is_empty() || !trace.links(row, is_opaque).is_empty() {
             self.insertions.push(Insertion {
                 table: trace.table,
@@ -247,21 +255,6 @@ impl Course {
     pub(super) fn refutes(&self, link: Link) -> bool {
         self.anonymous_tables.contains(&link.table) && !self.has_link(link)
     }
-}
-
-/// Returns whether each row that `entries` insert has a greater integer in the column of `link` than the row before it.
-pub(super) fn is_ascending(link: Link, entries: &[Entry]) -> bool {
-    let changes = entries.iter().flat_map(|entry| match &entry.record {
-        Record::Changed { changes, .. } => &changes[..],
-        _ => &[],
-    });
-    let inserted = changes.filter(|it| it.table == link.table && it.old.is_none());
-    let number = |change: &RowChange| match change.new.as_ref()?.get(link.column)? {
-        Value::Int(number) => Some(*number),
-        _ => None,
-    };
-    let numbers: Option<Vec<i64>> = inserted.map(number).collect();
-    numbers.is_some_and(|numbers| numbers.is_sorted_by(|a, b| a < b))
 }
 
 /// Returns for how long after the time `since` the `entries` show all changes.

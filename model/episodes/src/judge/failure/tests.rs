@@ -276,6 +276,36 @@ fn an_error_beside_a_number_that_the_claim_has_set_may_hide_a_running_state() {
             .gives("unknown", &["job owner=null error=boom"])
             .gives(RECORDED, &["job owner=null attempts=3", "job flag=true"]);
     }
+    queue("job locked=1", "job -").gives("unknown", &["job attempts=-1"]);
+}
+
+#[test]
+fn only_a_new_row_that_a_success_inserts_too_can_name_the_job_with_its_own_id() {
+    let is_doubtful = |queue: Queue, script| {
+        let account = queue.account(script);
+        assert_eq!(
+            (account.outcome, account.doubt),
+            (Some(FailureOutcome::Recorded), None)
+        );
+        let account = account.without_serials(|_, column| COLUMNS[column] == "id");
+        account.doubt.is_some()
+    };
+    let logging = queue(STATUS, "job -; log id=# state=ok");
+    assert!(is_doubtful(logging, "job -; log id=# state=failed"));
+    assert!(!is_doubtful(logging, "job -; log id=# error=#"));
+    assert!(!is_doubtful(queue(STATUS, "job -"), "job -; log id=#"));
+    let attempting = |claim| queue(claim, "attempt state=ended; job -");
+    let failed = "attempt state=failed";
+    assert!(is_doubtful(
+        attempting("attempt id=# state=running; job state=running"),
+        failed
+    ));
+    assert!(!is_doubtful(
+        attempting("attempt id=# state=running; job state=running owner=#"),
+        failed
+    ));
+    let ordering = queue(STATUS, "other state=done; job -").with_setup("other id=2 state=open");
+    assert!(!is_doubtful(ordering, "other state=failed; job -"));
 }
 
 #[test]

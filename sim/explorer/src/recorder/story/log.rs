@@ -27,6 +27,9 @@ use crate::state::global::{GlobalState, PathAbort, Phase};
 /// The number of executions of one statement for whose source lines the programs are run beyond the schedule.
 const LATE_VARIANTS_MAX: usize = 8;
 
+/// For how many steps after the last job or event the source lines of further statements are looked up.
+const LATE_STEPS_MAX: usize = 10_000;
+
 /// The steps of a run.
 #[derive(Clone, Copy)]
 pub(crate) enum Steps<'a> {
@@ -397,7 +400,8 @@ impl Log {
 
     /// Returns the last step whose source line cannot be inferred from an earlier one. That includes the first
     /// `scheduled` steps, and all up to the last job or event. After those, a statement is news if it has not been
-    /// sent with the same numbers before, or if it writes a row for the first time since.
+    /// sent with the same numbers before, or if it writes a row for the first time since. Finding its line needs another
+    /// run of the programs, so it must come within [`LATE_STEPS_MAX`].
     pub(super) fn last_news(&self, scheduled: usize) -> usize {
         let is_event = |step: &Step| {
             added_job(&step.event).is_some()
@@ -413,7 +417,7 @@ impl Log {
         let mut seen = BTreeSet::new();
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let mut last = known;
-        for (at, step) in self.steps.iter().enumerate() {
+        for (at, step) in self.steps.iter().enumerate().take(known + LATE_STEPS_MAX) {
             let Some(statement) = &step.event.statement else {
                 continue;
             };

@@ -108,6 +108,7 @@ impl Script {
 
     fn tell(&self, topic: Topic<'_>) -> JobStory {
         let table = RecordedTable {
+            serials: Vec::new(),
             name: "job".into(),
             columns: vec!["id".into(), "state".into()],
             key: vec!["id".into()],
