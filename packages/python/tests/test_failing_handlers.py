@@ -83,3 +83,55 @@ def test_a_fault_inside_the_handler(tmp_path, fault, handler, status, expected):
     report = " ".join((result.stdout + result.stderr).split())
     assert result.returncode == status, report
     assert expected in report
+
+
+COUNTING_WORKER = """
+import os, sqlite3, sys, time
+from urllib.parse import urlparse
+
+url = urlparse(os.environ["DATABASE_URL"])
+if url.scheme == "sqlite":
+    db = sqlite3.connect(url.path[1:], timeout=60)
+elif url.scheme == "mysql":
+    import pymysql
+    db = pymysql.connect(host=url.hostname, port=url.port, user=url.username, database=url.path[1:])
+else:
+    import psycopg
+    db = psycopg.connect(url.geturl())
+
+cursor = db.cursor()
+while True:
+    cursor.execute("SELECT id FROM job")
+    for (job,) in cursor.fetchall():
+        try:
+            os.write(3, f"job {job} handled".encode() + bytes([10]))
+            state = "done"
+        except OSError:
+            state = "failed"
+        cursor.execute(f"DELETE FROM job WHERE id = {job}")
+        cursor.execute(sys.argv[1].format(job=job, state=state))
+    db.commit()
+    time.sleep(20)
+"""
+
+
+@pytest.mark.parametrize("is_serial", [True, False])
+@pytest.mark.parametrize(
+    ("database", "serial"),
+    [("postgres", "serial"), ("sim:mysql", "int AUTO_INCREMENT"), ("sqlite", "integer")],
+)
+def test_a_serial_id_does_not_name_a_failed_job(tmp_path, request, database, serial, is_serial):
+    if database == "postgres":
+        request.getfixturevalue("real_server")
+    (tmp_path / "worker.py").write_text(COUNTING_WORKER)
+    key, insertion = "int", "INSERT INTO result VALUES ({job}, '{state}')"
+    if is_serial:
+        key, insertion = serial, "INSERT INTO result (state) VALUES ('{state}')"
+    setup = f"CREATE TABLE job (id int); CREATE TABLE result (id {key} PRIMARY KEY, state text)"
+    command = [find_binary(), "run", f"--on={database}", f"--setup={setup}", "--count=1"]
+    command += ["--enqueue=INSERT INTO job VALUES ({n})", "--handled=job {n} handled"]
+    command += ["--faults=error", "--budget=1000", "--", sys.executable, "worker.py", insertion]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    report = " ".join((result.stdout + result.stderr).split())
+    expected = "whether the failure is recorded" if is_serial else "error recorded, not retried"
+    assert expected in report
