@@ -57,11 +57,15 @@ impl Compared<'_> {
                 .is_some_and(|goal| is_final(goal) && !goal.is_time())
     }
 
-    /// Returns whether the column still has a state that the claim has put in place of another. An owner or a
-    /// time does not count, because many queues leave those in a finished job.
-    fn has_running_state(&self) -> bool {
+    /// Returns whether the claim has put a state in place of another. An owner or a time does not count, because
+    /// many queues leave those in a finished job.
+    fn is_state(&self) -> bool {
         let values = (&self.column.first, &self.column.at_handler);
-        self.is_held() && matches!(values, (Form::Words(first), Form::Words(held)) if first != held)
+        matches!(values, (Form::Words(first), Form::Words(held)) if first != held)
+    }
+
+    fn has_running_state(&self) -> bool {
+        self.is_held() && self.is_state()
     }
 
     /// Returns whether the column still has a number that the claim has set. That may be the state of a running job, or
@@ -156,7 +160,9 @@ impl<'a> Comparison<'a> {
         if is_free || self.any_news(Compared::is_transition) {
             let has_new_state =
                 self.any_news(|it| it.is_switched() || it.is_postponed() || it.column.is_claimed);
-            if has_new_state || !self.any(Compared::may_have_running_state) {
+            let may_be_running =
+                self.any(Compared::may_have_running_state) && !self.any(Compared::is_state);
+            if has_new_state || !may_be_running {
                 Fate::Recorded
             } else {
                 Fate::Unclear
