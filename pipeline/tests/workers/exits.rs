@@ -59,7 +59,8 @@ fn an_exit_long_after_a_timeout_is_no_failure() {
             }
         });
         let db = &mut Connection::open(&process).await?;
-        let (mut has_timed_out, mut has_idled) = (false, false);
+        let mut has_timed_out = false;
+        let mut has_idled = false;
         loop {
             let start = process.monotonic_clock();
             let job = ids(db, &lease("30 seconds", 1), &[]).await?.pop();
