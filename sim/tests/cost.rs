@@ -7,7 +7,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use rowlock_engine::database::{Backtrack as _, Database as _, Engine, Progress, Request};
 use rowlock_engine::interrupt::{self, Watcher};
-use rowlock_explorer::{Explorer, Worker};
+use rowlock_explorer::{Explorer, Reductions, Worker};
 use rowlock_model::verdict::Verdict;
 use rowlock_model::{Session as _, comparisons};
 use rowlock_mysql::MySql;
@@ -38,24 +38,29 @@ fn rows(row: &str, count: u32) -> String {
     Vec::from_iter((1..=count).map(|n| row.replace('#', &n.to_string()))).join(", ")
 }
 
-/// Returns the number of states of two processes that each run a script on `count` rows.
-fn states<D: Engine + Clone>(db: &D, scripts: [&str; 2], count: u32) -> u64 {
+/// Returns the search of one process for each of the `scripts`, on a table with `count` further rows.
+fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32) -> Explorer {
     let setup = format!(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (0, 0), {}",
         rows("(#, 0)", count)
     );
     let mut explorer = Explorer::new(db.clone()).setup(&setup);
-    for (name, script) in ["a", "b"].into_iter().zip(scripts.map(Arc::<str>::from)) {
+    for (name, script) in ["a", "b", "c"].into_iter().zip(scripts) {
+        let script = Arc::<str>::from(*script);
         explorer = explorer.process(name, move |mut worker: Worker| {
             let script = Arc::clone(&script);
             async move {
-                let mut session = worker.session();
-                session.batch_execute(&script).await.expect("it succeeds");
+                // Another order may end in a deadlock.
+                drop(worker.session().batch_execute(&script).await);
             }
         });
     }
-    let explorer = explorer.never("negative", "SELECT id FROM t WHERE n < 0");
-    let found = explorer.run().expect("the exploration runs");
+    explorer.never("negative", "SELECT id FROM t WHERE n < 0")
+}
+
+/// Returns the number of states of that search.
+fn states<D: Engine + Clone>(db: &D, scripts: [&str; 2], count: u32) -> u64 {
+    let found = explorer(db, &scripts, count).run().unwrap();
     assert!(matches!(found.verdict, Verdict::Holds), "{}", found.verdict);
     found.counts.states
 }
@@ -74,28 +79,83 @@ fn assert_even_growth(states: impl Fn(u32) -> u64) {
     );
 }
 
-fn check_long_statements<D: Engine + Clone>(db: &D) {
+/// `timeout` sets a lock timeout that is longer than any delay. A rival that has one keeps every point.
+fn check_long_statements<D: Engine + Clone>(db: &D, timeout: &str) {
+    let patient = |sql: &str| format!("{timeout}; {sql}");
+    let first_row = patient("UPDATE t SET n = 5 WHERE id = 0");
     for other in [
-        UPDATE_ALL,
-        "UPDATE t SET n = 5 WHERE id = 0",
-        "UPDATE t SET n = 5 WHERE id = 6",
+        &patient(UPDATE_ALL),
+        &first_row,
+        &patient("UPDATE t SET n = 5 WHERE id = 6"),
     ] {
         assert_even_growth(|count| states(db, [UPDATE_ALL, other], count));
     }
     // There are four times as many states, and each has a statement that is four times as long.
-    let [small, large] = [20, 80].map(|count| work(|| _ = states(db, [UPDATE_ALL; 2], count)));
+    let [small, large] =
+        [20, 80].map(|count| work(|| _ = states(db, [UPDATE_ALL, &first_row], count)));
     assert!(large < 25 * small, "{small}, {large}");
+}
+
+fn check_waiting_rivals<D: Engine + Clone>(db: &D) {
+    let lock_all = "SELECT id FROM t FOR UPDATE";
+    let descending = "UPDATE t SET n = 7 WHERE id = 19; UPDATE t SET n = n * 2 WHERE id = 0";
+    for rivals in [
+        &["UPDATE t SET n = n * 2"][..],
+        &[descending],
+        &["UPDATE t SET n = 9 WHERE id IN (SELECT id FROM t FOR UPDATE SKIP LOCKED)"],
+        &[&format!("BEGIN; {descending}; COMMIT")],
+        &[
+            "UPDATE t SET n = n * 2 WHERE id = 0",
+            "UPDATE t SET n = 5 WHERE id = 1",
+        ],
+        &[
+            "UPDATE t SET n = n * 2 WHERE id = 0",
+            "DELETE FROM t WHERE id = 18",
+        ],
+        &["SET TRANSACTION ISOLATION LEVEL READ COMMITTED; UPDATE t SET n = 9 WHERE n = 0"],
+    ] {
+        for long in [lock_all, UPDATE_ALL] {
+            let outcomes = |reductions| {
+                let explorer = explorer(db, &[&[long], rivals].concat(), 20);
+                explorer.reductions(reductions).outcomes().unwrap().exact
+            };
+            let pruned = Reductions {
+                sleep_sets: true,
+                ..Reductions::NONE
+            };
+            assert_eq!(
+                outcomes(pruned),
+                outcomes(Reductions::NONE),
+                "{long}, {rivals:?}"
+            );
+        }
+    }
 }
 
 #[test]
 fn a_long_statement_on_postgres_keeps_its_preemptions_without_a_dry_run_for_each() {
-    check_long_statements(&Postgres::new(0));
+    check_long_statements(&Postgres::new(0), "SET lock_timeout = '100h'");
+}
+
+#[test]
+fn a_long_statement_needs_only_one_preemption_at_which_its_rivals_wait() {
+    let innodb = MySql::new(Flavor::MARIADB_11_8);
+    let [small, large] = [20, 80].map(|count| states(&innodb, [UPDATE_ALL; 2], count));
+    assert_eq!(small, large);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_omitted_preemptions_of_a_long_statement_lose_no_final_state() {
+    check_waiting_rivals(&MySql::new(Flavor::MARIADB_11_8));
+    check_waiting_rivals(&Postgres::new(0));
 }
 
 #[test]
 #[ignore = "long"]
 fn a_long_statement_on_innodb_keeps_its_preemptions_without_a_dry_run_for_each() {
-    check_long_statements(&MySql::new(Flavor::MARIADB_11_8));
+    let timeout = "SET innodb_lock_wait_timeout = 360000";
+    check_long_statements(&MySql::new(Flavor::MARIADB_11_8), timeout);
 }
 
 #[test]

@@ -11,6 +11,7 @@
 //! method of proving properties of parallel programs", 1975).
 
 mod bisect;
+mod rivals;
 
 use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, Response, ServerEvent};
 use rowlock_engine::interrupt;
@@ -111,11 +112,17 @@ impl GlobalState {
                     .map(|(point, _)| preempt(point)),
             );
             if candidate.is_long {
-                out.extend(
-                    self.later_points(candidate, matters)
-                        .into_iter()
-                        .map(preempt),
-                );
+                let mut points = self.later_points(candidate, matters);
+                let rivals = candidates.iter().filter(|it| it.run != candidate.run);
+                let rivals = Vec::from_iter(rivals.map(|it| &it.step));
+                if let [first, _, ..] = points[..]
+                    && self.config.prunes_preemptions
+                    && others.is_empty()
+                    && self.stands_for_later_points(&candidate.step, first, &rivals)
+                {
+                    points.truncate(1);
+                }
+                out.extend(points.into_iter().map(preempt));
             }
             let prefixes = candidate.table_lock_prefixes.iter();
             out.extend(
