@@ -12,6 +12,7 @@ use super::history::{Ending, Record};
 use super::judge::{Control, Tally, Unknown};
 use super::series::{Failure, Gaps, Halt, SavedEpisodes, Series, SeriesRun, WorkerProfile};
 use super::story::{self, StalledWorker};
+use rowlock_testbed::programs::ExitDoubt;
 use rowlock_testbed::{Error, FailedRun};
 
 /// The last changes to the result of a series, which must wait until the owner of the testbed has explained a violation.
@@ -68,9 +69,13 @@ pub(crate) fn conclude(
     // The runs of the shrinker must not count.
     let mut tally = std::mem::take(&mut run.trials.judge.tally);
     run.trials.judge.tally.handlers.clone_from(&tally.handlers);
-    for (row, worker) in std::mem::take(&mut tally.unexplained_exits) {
+    for (row, (worker, doubt)) in std::mem::take(&mut tally.unexplained_exits) {
+        let circumstance = match doubt {
+            ExitDoubt::Timeout => ", although no fault had slowed it",
+            ExitDoubt::TimeoutOrError => " and a later error of the database",
+        };
         let text = format!(
-            "{worker} exited with an error after a slow statement, although no fault had slowed it; that is a \
+            "{worker} exited with an error after a slow statement{circumstance}; that is a \
              bug unless the worker has timed out and may fail"
         );
         tally

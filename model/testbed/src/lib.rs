@@ -273,8 +273,8 @@ pub struct Effects {
     pub has_exited: bool,
     /// Whether a process manager would [restart](crate::programs::Excuse::needs_restart) the worker that has exited.
     pub needs_restart: bool,
-    /// Whether the worker has exited with an error that only [a possible timeout](crate::programs::Excuse::rests_on_timeout) excuses.
-    pub is_doubtful_exit: bool,
+    /// The possible causes, if the worker has exited with an error that only a possible timeout excuses.
+    pub exit_doubt: Option<programs::ExitDoubt>,
     /// The reason for which the producer has failed to add its job.
     pub producer_failure: Option<String>,
 }

@@ -82,6 +82,30 @@ fn an_exit_long_after_a_timeout_is_no_failure() {
         .assert_says("a worker exited, so your deployment must restart it");
 }
 
+/// The worker exits because of a slow claim, but first ignores the error of a statement in its shutdown.
+#[test]
+fn an_exit_after_a_timeout_and_an_ignored_error_is_not_blamed_on_the_worker() {
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        let claim = lease("30 seconds", 1);
+        let limit = Duration::from_secs(10);
+        while let Some(jobs) = process.timeout(limit, ids(db, &claim, &[])).await {
+            for job in jobs? {
+                finish(&process, db, job).await?;
+            }
+            sleep(&process, 5.0).await;
+        }
+        let db = &mut Connection::open(&process).await?;
+        run(db, "INSERT INTO stop VALUES (1)").await.unwrap_err();
+        Err(Error::Io)
+    }
+    let check = queue_with("CREATE TABLE stop (id int PRIMARY KEY); INSERT INTO stop VALUES (1)");
+    let report = check.workers(main).faults("delay").budget(4_000).run();
+    report
+        .assert_inconclusive("the result is unknown for `delay`")
+        .assert_says("after a slow statement and a later error of the database");
+}
+
 /// A slow statement precedes every poll, so each exit could be due to a timeout.
 #[test]
 fn an_exit_without_a_fault_does_not_pass_although_every_poll_is_slow() {

@@ -517,7 +517,9 @@ impl Run<'_> {
         effects.needs_restart = excuse.needs_restart(exit != Exit::Success, *ends_by_itself);
         let may_fail =
             matches!(&self.options.case.processes[process].body, Body::External(it) if it.may_fail);
-        effects.is_doubtful_exit = exit != Exit::Success && !may_fail && excuse.rests_on_timeout();
+        effects.exit_doubt = excuse
+            .doubt()
+            .filter(|_| exit != Exit::Success && !may_fail);
         match exit.failure() {
             _ if excuse.applies() => {}
             None => drop(self.traits.ending.insert(Arc::clone(&member.group))),

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Property};
+use rowlock_testbed::programs::ExitDoubt;
 
 use super::horizon::{Horizon, LossEvidence};
 use crate::plan::{Action, Fault, Place, Plan, Trigger};
@@ -85,6 +86,7 @@ pub(crate) enum Record {
     /// The worker is exiting with an error that only a possible timeout excuses.
     DoubtfulExit {
         worker: usize,
+        doubt: ExitDoubt,
     },
     /// A worker is about to take the step at `place`. Finding the kind of a place is costly, so a runner
     /// need record only the places that the plan names, unless the plan has no fault.

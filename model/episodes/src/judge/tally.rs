@@ -9,6 +9,7 @@ use rowlock_model::fault::{FaultKind, FaultTable, Repetition, RowNote};
 use rowlock_model::note::Note;
 use rowlock_model::program::Reported;
 use rowlock_model::{DbError, ErrorClass, Property};
+use rowlock_testbed::programs::ExitDoubt;
 
 use super::evidence::Evidence;
 use super::judgment::Finding;
@@ -41,8 +42,8 @@ pub(crate) struct Tally {
     /// The rows of the table in which a worker has exited because of an error, and not because of a
     /// shutdown, and was to be started again.
     pub(crate) rows_with_restart: BTreeSet<Option<FaultKind>>,
-    /// For each row, a worker that has had a [doubtful exit](Record::DoubtfulExit) although no fault had slowed a reply.
-    pub(crate) unexplained_exits: BTreeMap<Option<FaultKind>, Arc<str>>,
+    /// For each row, a worker that has had a [doubtful exit](Record::DoubtfulExit) which no fault explains, and its possible causes.
+    pub(crate) unexplained_exits: BTreeMap<Option<FaultKind>, (Arc<str>, ExitDoubt)>,
     /// The plan of the first episode that has repeated its job only after its delay was over. That shows
     /// nothing about how long the delay must be.
     pub(crate) unmeasured_delay: Option<Plan>,
@@ -182,12 +183,14 @@ impl Tally {
                 }
                 self.evidence.restarted.insert(*worker);
             }
-            Record::DoubtfulExit { worker }
-                if !summary.faults.iter().any(InjectedFault::can_slow_reply)
+            Record::DoubtfulExit { worker, doubt }
+                if (*doubt == ExitDoubt::TimeoutOrError
+                    || !summary.faults.iter().any(InjectedFault::can_slow_reply))
                     && !summary.has_stopped_workers() =>
             {
                 let name = Arc::clone(roster.name(*worker));
-                self.unexplained_exits.insert(summary.last_kind(), name);
+                self.unexplained_exits
+                    .insert(summary.last_kind(), (name, *doubt));
             }
             Record::Reached { worker, place } => self.learn_place(*worker, *place, summary, roster),
             Record::Error { worker, error, .. } => {

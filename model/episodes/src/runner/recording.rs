@@ -239,8 +239,8 @@ impl Episode<'_> {
         if self.effects.is_silent_timer {
             self.record(Record::SilentTimer { worker });
         }
-        if self.effects.is_doubtful_exit {
-            self.record(Record::DoubtfulExit { worker });
+        if let Some(doubt) = self.effects.exit_doubt {
+            self.record(Record::DoubtfulExit { worker, doubt });
         }
         if self.effects.needs_restart {
             self.record_exit(worker, Exit::Failure)

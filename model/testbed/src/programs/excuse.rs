@@ -6,7 +6,8 @@
 //! the worker until it exits.
 //!
 //! A slow reply only may have made the worker time out, and it also occurs without a fault, when a statement waits for a
-//! lock. The judge therefore accepts that excuse only in a run with a fault that can slow a reply.
+//! lock. The judge therefore accepts that excuse only in a run with a fault that can slow a reply, and only if the exit
+//! has no [other possible cause](ExitDoubt::TimeoutOrError).
 
 use rowlock_model::ErrorClass;
 use rowlock_model::client_action::Disruption;
@@ -17,6 +18,15 @@ const SECOND: i64 = 1_000_000;
 /// The shortest wait for a reply, in microseconds, that may make a program time out.
 pub const SHORTEST_TIMEOUT: i64 = SECOND;
 
+/// The possible causes of an exit that no fault excuses for certain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExitDoubt {
+    /// The worker may have timed out.
+    Timeout,
+    /// The worker may have timed out, and has then got an unrelated error. Nothing shows which of the two it has handled.
+    TimeoutOrError,
+}
+
 /// The faults and the possible timeout to which an exit of a worker is attributed. Such an exit is not reported as a
 /// failure. All times are in microseconds since 1970.
 #[derive(Debug, Default)]
@@ -24,18 +34,18 @@ pub struct Excuse {
     has_met_fault: bool,
     /// Whether the worker has got `SIGTERM`, after which it may exit with any status.
     is_terminated: bool,
-    may_have_timed_out: bool,
+    doubt: Option<ExitDoubt>,
 }
 
 impl Excuse {
     /// Returns whether an exit of the worker is attributed to a fault.
     pub fn applies(&self) -> bool {
-        self.has_met_fault || self.may_have_timed_out
+        self.has_met_fault || self.doubt.is_some()
     }
 
-    /// Returns whether nothing but a possible timeout [excuses](Self::applies) an exit.
-    pub fn rests_on_timeout(&self) -> bool {
-        !self.has_met_fault && self.may_have_timed_out
+    /// Returns the possible causes of an exit, if nothing but a possible timeout [excuses](Self::applies) it.
+    pub fn doubt(&self) -> Option<ExitDoubt> {
+        self.doubt.filter(|_| !self.has_met_fault)
     }
 
     /// Returns whether a process manager would start the worker again, now that it has exited. It would after a
@@ -62,24 +72,23 @@ impl Excuse {
     /// have stopped waiting otherwise.
     pub fn note_wait(&mut self, sent_at: i64, timer_due: Option<i64>, now: i64) {
         if now - sent_at >= SHORTEST_TIMEOUT && timer_due.is_some_and(|due| due <= now) {
-            self.may_have_timed_out = true;
+            self.doubt = Some(ExitDoubt::Timeout);
         }
     }
 
     /// Notes the `error` of a request that was sent at `sent_at`, if it has one. A lost connection is a fault, and a
-    /// cancellation or a contention error after a long wait is a timeout. An unrelated error is the more likely cause
-    /// of an exit than an earlier timeout.
+    /// cancellation or a contention error after a long wait is a timeout.
     pub fn note_reply(&mut self, sent_at: i64, error: Option<ErrorClass>, now: i64) {
         match error {
             Some(ErrorClass::ConnectionLost) => self.note_fault(),
             Some(ErrorClass::Contention | ErrorClass::Cancelled)
                 if now - sent_at >= SHORTEST_TIMEOUT =>
             {
-                self.may_have_timed_out = true;
+                self.doubt = Some(ExitDoubt::Timeout);
             }
             // A shutdown cancels statements, and "current transaction is aborted" only follows an earlier error.
             None | Some(ErrorClass::Cancelled | ErrorClass::TransactionAborted) => {}
-            Some(_) => self.may_have_timed_out = false,
+            Some(_) => self.doubt = self.doubt.and(Some(ExitDoubt::TimeoutOrError)),
         }
     }
 }
@@ -99,13 +108,15 @@ mod tests {
     }
 
     #[test]
-    fn an_error_that_is_no_timeout_ends_the_excuse() {
+    fn an_unrelated_error_after_a_timeout_leaves_the_cause_open() {
         let mut excuse = Excuse::default();
+        excuse.note_reply(0, Some(ErrorClass::Serialization), 0);
+        assert!(!excuse.applies());
         excuse.note_reply(0, Some(ErrorClass::Cancelled), 5 * SECOND);
         excuse.note_reply(5 * SECOND, Some(ErrorClass::Cancelled), 5 * SECOND);
-        assert!(excuse.applies());
+        assert_eq!(excuse.doubt(), Some(ExitDoubt::Timeout));
         excuse.note_reply(0, Some(ErrorClass::Serialization), 5 * SECOND);
-        assert!(!excuse.applies());
+        assert_eq!(excuse.doubt(), Some(ExitDoubt::TimeoutOrError));
     }
 
     #[test]
@@ -113,7 +124,7 @@ mod tests {
         let mut excuse = Excuse::default();
         excuse.note_reply(0, Some(ErrorClass::ConnectionLost), 0);
         excuse.note_reply(0, Some(ErrorClass::Serialization), SECOND);
-        assert!(excuse.applies() && !excuse.rests_on_timeout());
+        assert!(excuse.applies() && excuse.doubt().is_none());
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod producer;
 mod script;
 mod transaction;
 
-pub use self::excuse::{Excuse, SHORTEST_TIMEOUT};
+pub use self::excuse::{Excuse, ExitDoubt, SHORTEST_TIMEOUT};
 pub use self::missed_polls::{DEFAULT_REPEATS, MissedPolls, Reply};
 pub use self::producer::{Outcome, Producer};
 pub use self::script::without_commit;

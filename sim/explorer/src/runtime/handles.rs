@@ -16,6 +16,7 @@ use rowlock_model::program::coarse_time;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
+use rowlock_testbed::programs::ExitDoubt;
 
 use super::mailbox::{
     self, Caller, EmittedEvent, HostRequest, HostResponse, RequestOrigin, Sleep, Wake,
@@ -358,8 +359,8 @@ impl SimHost {
     }
 
     /// Records that only a possible timeout excuses the failure of a worker's program.
-    pub fn note_doubtful_exit(&self) {
-        self.emit(super::DOUBTFUL_EXIT_EVENT, &[]);
+    pub fn note_doubtful_exit(&self, doubt: ExitDoubt) {
+        self.emit(super::doubtful_exit_event(doubt), &[]);
     }
 
     /// Asks the scheduler of the episodes to restart this process after it has exited.

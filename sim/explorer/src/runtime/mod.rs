@@ -26,6 +26,7 @@ pub(crate) use mailbox::{
 };
 pub use mailbox::{RequestOrigin, TimerKind, Wake};
 pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};
+use rowlock_testbed::programs::ExitDoubt;
 
 /// The name of the endless sleep of an external program whose run could not be continued. The first run
 /// that reaches such a step is shown with the verdict `incomplete`.
@@ -37,8 +38,13 @@ pub(crate) const RESTART_EVENT: &str = "restart";
 /// The event by which a worker in an episode says that its program has ended unsuccessfully.
 pub(crate) const EXIT_FAILURE_EVENT: &str = "exit failure";
 
-/// The event by which a worker in an episode says that only a possible timeout excuses that.
-pub(crate) const DOUBTFUL_EXIT_EVENT: &str = "doubtful exit";
+/// Returns the event by which a worker in an episode says that only a possible timeout excuses that.
+pub(crate) fn doubtful_exit_event(doubt: ExitDoubt) -> &'static str {
+    match doubt {
+        ExitDoubt::Timeout => "exit after a timeout",
+        ExitDoubt::TimeoutOrError => "exit after a timeout and an error",
+    }
+}
 
 /// The event by which the process that adds jobs in an episode says that it has failed. Its value
 /// is the reason.

@@ -17,6 +17,7 @@ use rowlock_model::schedule::{Choice, Event, ProcessId, RequestId};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
 use rowlock_model::{Dialect, Outcome, Property};
+use rowlock_testbed::programs::ExitDoubt;
 use rowlock_testbed::{
     Abort, Command, Commit, Effects, Error, FailedRun, PlaceKind, Process, Reporting, RequestText,
     Role, RowChange, RunEpisodes, Session, ShownJob, StepKind, Testbed,
@@ -28,8 +29,8 @@ use crate::program::LiveProgram;
 use crate::property::check::PropertyKind;
 use crate::recorder::story::{Steps, Subject};
 use crate::runtime::{
-    DOUBTFUL_EXIT_EVENT, EmittedEvent, HostRequest, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT,
-    RESTART_EVENT, UNHANDLED_SIGNAL_EVENT, response_outcome,
+    EmittedEvent, HostRequest, PRODUCER_FAILURE_EVENT, REFUSALS_EVENT, RESTART_EVENT,
+    UNHANDLED_SIGNAL_EVENT, doubtful_exit_event, response_outcome,
 };
 use crate::state::choices::is_work;
 use crate::state::episodes::OUTAGE_START_REQUEST;
@@ -262,7 +263,9 @@ impl<'a> Simulator<'a> {
             is_unhandled_signal: emitted(global, process, UNHANDLED_SIGNAL_EVENT).is_some(),
             has_exited: global.effects.finished,
             needs_restart: emitted(global, process, RESTART_EVENT).is_some(),
-            is_doubtful_exit: emitted(global, process, DOUBTFUL_EXIT_EVENT).is_some(),
+            exit_doubt: [ExitDoubt::Timeout, ExitDoubt::TimeoutOrError]
+                .into_iter()
+                .find(|it| emitted(global, process, doubtful_exit_event(*it)).is_some()),
             producer_failure: value_of(PRODUCER_FAILURE_EVENT).map(ToString::to_string),
             ..Effects::default()
         }

@@ -95,8 +95,8 @@ pub(super) async fn work(
     histories.borrow_mut().ends_by_itself |= ending.exit == Exit::Success && !excuse.applies();
     if ending.exit != Exit::Success {
         host.note_exit_failure();
-        if !may_fail && excuse.rests_on_timeout() {
-            host.note_doubtful_exit();
+        if let Some(doubt) = excuse.doubt().filter(|_| !may_fail) {
+            host.note_doubtful_exit(doubt);
         }
     }
     if excuse.needs_restart(ending.exit != Exit::Success, was_known_to_end) {

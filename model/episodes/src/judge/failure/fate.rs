@@ -158,8 +158,8 @@ impl<'a> Comparison<'a> {
         let is_free = !self.any(Compared::is_held)
             || self.any(|it| it.is_released() || (it.is_held() && it.column.is_lease));
         if is_free || self.any_news(Compared::is_transition) {
-            let has_new_state =
-                self.any_news(|it| it.is_switched() || it.is_postponed() || it.column.is_claimed);
+            // Of two numbers, either may be the state.
+            let has_new_state = self.any_news(|it| it.is_switched() || it.is_postponed());
             let may_be_running =
                 self.any(Compared::may_have_running_state) && !self.any(Compared::is_state);
             if has_new_state || !may_be_running {

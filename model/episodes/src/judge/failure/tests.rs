@@ -277,6 +277,14 @@ fn an_error_beside_a_number_that_the_claim_has_set_may_hide_a_running_state() {
             .gives(RECORDED, &["job owner=null attempts=3", "job flag=true"]);
     }
     queue("job locked=1", "job -").gives("unknown", &["job attempts=-1"]);
+    queue("job locked=1 attempts=1 due=now+30", "job -").gives(
+        "unknown",
+        &[
+            "job attempts=2",
+            "job attempts=5 error=boom",
+            "job locked=3",
+        ],
+    );
 }
 
 #[test]
