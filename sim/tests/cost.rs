@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use rowlock_engine::database::{Backtrack as _, Database as _, Engine, Progress, Request};
 use rowlock_engine::interrupt::{self, Watcher};
 use rowlock_explorer::{Explorer, Reductions, Worker};
-use rowlock_model::verdict::Verdict;
+use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{Session as _, comparisons};
 use rowlock_mysql::MySql;
 use rowlock_mysql::flavor::Flavor;
@@ -38,7 +38,8 @@ fn rows(row: &str, count: u32) -> String {
     Vec::from_iter((1..=count).map(|n| row.replace('#', &n.to_string()))).join(", ")
 }
 
-/// Returns the search of one process for each of the `scripts`, on a table with `count` further rows.
+/// Returns the search of one process for each of the `scripts`, on a table with `count` further rows. A line break
+/// in a script begins another request.
 fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32) -> Explorer {
     let setup = format!(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (0, 0), {}",
@@ -50,8 +51,11 @@ fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32) -> Explorer
         explorer = explorer.process(name, move |mut worker: Worker| {
             let script = Arc::clone(&script);
             async move {
-                // Another order may end in a deadlock.
-                drop(worker.session().batch_execute(&script).await);
+                let mut session = worker.session();
+                for request in script.lines() {
+                    // An order may end in a deadlock or a timeout.
+                    drop(session.batch_execute(request).await);
+                }
             }
         });
     }
@@ -96,6 +100,16 @@ fn check_long_statements<D: Engine + Clone>(db: &D, timeout: &str) {
     assert!(large < 25 * small, "{small}, {large}");
 }
 
+/// Asserts that a search reaches the same final states with and without the pruning of preemptions.
+fn assert_same_outcomes(explorer: impl Fn() -> Explorer, name: &str) {
+    let pruned = Reductions {
+        sleep_sets: true,
+        ..Reductions::NONE
+    };
+    let outcomes = |reductions| explorer().reductions(reductions).outcomes().unwrap().exact;
+    assert_eq!(outcomes(pruned), outcomes(Reductions::NONE), "{name}");
+}
+
 fn check_waiting_rivals<D: Engine + Clone>(db: &D) {
     let lock_all = "SELECT id FROM t FOR UPDATE";
     let descending = "UPDATE t SET n = 7 WHERE id = 19; UPDATE t SET n = n * 2 WHERE id = 0";
@@ -115,19 +129,8 @@ fn check_waiting_rivals<D: Engine + Clone>(db: &D) {
         &["SET TRANSACTION ISOLATION LEVEL READ COMMITTED; UPDATE t SET n = 9 WHERE n = 0"],
     ] {
         for long in [lock_all, UPDATE_ALL] {
-            let outcomes = |reductions| {
-                let explorer = explorer(db, &[&[long], rivals].concat(), 20);
-                explorer.reductions(reductions).outcomes().unwrap().exact
-            };
-            let pruned = Reductions {
-                sleep_sets: true,
-                ..Reductions::NONE
-            };
-            assert_eq!(
-                outcomes(pruned),
-                outcomes(Reductions::NONE),
-                "{long}, {rivals:?}"
-            );
+            let scripts = [&[long], rivals].concat();
+            assert_same_outcomes(|| explorer(db, &scripts, 20), &scripts.join(" and "));
         }
     }
 }
@@ -142,6 +145,19 @@ fn a_long_statement_needs_only_one_preemption_at_which_its_rivals_wait() {
     let innodb = MySql::new(Flavor::MARIADB_11_8);
     let [small, large] = [20, 80].map(|count| states(&innodb, [UPDATE_ALL; 2], count));
     assert_eq!(small, large);
+}
+
+#[test]
+fn a_rival_that_can_time_out_keeps_every_preemption_of_a_long_statement() {
+    let rival = "UPDATE t SET n = 5 WHERE id = 0
+        UPDATE t SET n = 9 WHERE id IN (SELECT id FROM t FOR UPDATE SKIP LOCKED)";
+    let bounds = Bounds {
+        clock: 1,
+        preemptions: 1,
+        ..Bounds::default()
+    };
+    let explorer = || explorer(&MySql::new(Flavor::MARIADB_11_8), &[UPDATE_ALL, rival], 20);
+    assert_same_outcomes(|| explorer().bounds(bounds.clone()).default_clock(), rival);
 }
 
 #[test]

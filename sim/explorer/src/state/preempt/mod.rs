@@ -78,7 +78,7 @@ impl GlobalState {
     /// For each choice in `out[start..]` that executes SQL, appends a `Preempt` choice for each
     /// point at which its statement can be interrupted. If `Config::prunes_preemptions` is set, a
     /// point is omitted unless the work before it can affect, or be affected by, another enabled
-    /// choice.
+    /// choice. It is also omitted if an earlier point [stands for it](rivals).
     #[inline(never)]
     pub(super) fn preemption_choices(&mut self, out: &mut Vec<Choice>, start: usize) {
         let mut candidates = Vec::new();

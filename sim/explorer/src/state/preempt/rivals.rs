@@ -23,11 +23,13 @@ impl GlobalState {
         rivals: &[&ServerStep],
     ) -> bool {
         let budget = &self.state.budget;
-        // These could end a wait with a timeout that is not enabled yet.
-        let may_pass_timeout =
-            self.config.has_programs || (budget.clock > 0 && !self.config.has_default_clock);
+        // Once a rival has blocked, the clock may end its wait, or its notification may wake another process.
+        let may_enable_more = self.config.has_programs
+            || self.config.has_notifications
+            || budget.clock > 0
+            || self.has_timed_out();
         let may_interleave = rivals.len() > 1 && budget.preemptions > 1;
-        if may_pass_timeout || may_interleave || rivals.len() > RIVALS_MAX {
+        if may_enable_more || may_interleave || rivals.len() > RIVALS_MAX {
             return false;
         }
         let mark = self.db.mark();
@@ -45,7 +47,7 @@ impl GlobalState {
     }
 
     /// Returns whether the `rivals` block in every order, until the event `own` is all that can happen. Their steps must
-    /// commute with a `segment`, and so must an advance of the clock, which they may enable.
+    /// commute with `segment`.
     fn only_wait(&mut self, rivals: &[&ServerStep], own: ServerEvent, segment: &Footprint) -> bool {
         let mut events = Vec::new();
         self.db.pending(&mut events);
@@ -56,8 +58,6 @@ impl GlobalState {
             let mark = self.db.mark();
             self.db.begin_footprint();
             let (_, progress) = rivals[at].run(&mut self.db, None);
-            let now = self.db.now_micros();
-            self.db.set_now_micros(now + 1);
             let commutes = !self.db.footprint().conflicts(segment);
             self.db.end_footprint();
             let others = [&rivals[..at], &rivals[at + 1..]].concat();
