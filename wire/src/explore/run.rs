@@ -134,15 +134,20 @@ impl Behavior {
     /// Returns the call stack of the request of `session` as far as it is known without a stack logger:
     /// from the write of a Go program, or else from a comment in the statement.
     pub(super) fn unlogged_stack(&self, session: usize, program: &Program) -> CallStack {
-        let Some((_, request)) = self.requests.iter().find(|(at, _)| *at == session) else {
+        let Some((sql, write)) = self.sent_by(session) else {
             return CallStack::new();
         };
-        let sql = sql_of(request);
-        let write = self.go_writes.iter().find(|(at, _)| *at == session);
         write
-            .map(|(_, write)| write.call_stack(sql, self.dialect))
+            .map(|write| write.call_stack(sql, self.dialect))
             .filter(|stack| !stack.is_empty())
             .unwrap_or_else(|| program.stack_in_comment(sql))
+    }
+
+    /// Returns the text of the request of `session`, and the write that has sent it if the program is in Go.
+    pub(super) fn sent_by(&self, session: usize) -> Option<(&str, Option<&GoWrite>)> {
+        let (_, request) = self.requests.iter().find(|(at, _)| *at == session)?;
+        let write = self.go_writes.iter().find(|(at, _)| *at == session);
+        Some((sql_of(request), write.map(|(_, write)| write)))
     }
 
     /// Returns the behavior of a program that does nothing.

@@ -17,7 +17,7 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::client_action::{Disruption, Release};
 use rowlock_model::leftover::Leftover;
 use rowlock_model::rewrite::Rewriter;
-use rowlock_program::{EventWrite, Files, Program, seed};
+use rowlock_program::{EventWrite, Files, GoWrite, Program, seed};
 
 use super::SeriesSeed;
 use crate::explore::calls::{Exchange, RecordedCall};
@@ -441,10 +441,17 @@ impl Histories {
                 self.log_stacks(history, &history.steps[..=last], &limits, &mut logged);
             }
         }
+        // Finding a stack reads its source files, and an hour of polls repeats a few stacks thousands of times.
+        let mut unlogged = BTreeMap::new();
         let stack = |origin: &RequestOrigin| {
             let found = logged.get(&(origin.step, origin.session)).cloned();
             let behavior = &self.steps[origin.step].0.behavior;
-            found.unwrap_or_else(|| behavior.unlogged_stack(origin.session, &self.client.program))
+            found.unwrap_or_else(|| {
+                let sent = behavior.sent_by(origin.session);
+                let key = sent.map(|(sql, write)| (sql, write.map(GoWrite::return_addresses)));
+                let find = || behavior.unlogged_stack(origin.session, &self.client.program);
+                unlogged.entry(key).or_insert_with(find).clone()
+            })
         };
         origins.iter().map(stack).collect()
     }

@@ -65,6 +65,11 @@ impl GoWrite {
         })
     }
 
+    /// Returns the addresses that identify the stack within its executable.
+    pub fn return_addresses(&self) -> &[u64] {
+        &self.return_addresses
+    }
+
     /// Returns the stack to report for `sql`, the statement in this write. It is empty if the caller is
     /// not certain.
     pub fn call_stack(&self, sql: &str, dialect: Dialect) -> CallStack {
