@@ -357,7 +357,7 @@ pub enum RowNote {
     InnerRace,
     /// A result appeared only in a run that had skipped time, and no run with exact timers has decided it.
     Unwitnessed,
-    /// A worker has exited with an error in a run without a fault, after a statement that may have made it time out.
+    /// A worker has exited with an error after a statement that may have made it time out, but no fault explains that for certain.
     UnexplainedExit,
 }
 

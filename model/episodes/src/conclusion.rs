@@ -72,7 +72,7 @@ pub(crate) fn conclude(
     for (row, (worker, doubt)) in std::mem::take(&mut tally.unexplained_exits) {
         let circumstance = match doubt {
             ExitDoubt::Timeout => ", although no fault had slowed it",
-            ExitDoubt::TimeoutOrError => " and a later error of the database",
+            ExitDoubt::TimeoutOrError => " and an error of the database",
         };
         let text = format!(
             "{worker} exited with an error after a slow statement{circumstance}; that is a \

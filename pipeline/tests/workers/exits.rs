@@ -103,7 +103,7 @@ fn an_exit_after_a_timeout_and_an_ignored_error_is_not_blamed_on_the_worker() {
     let report = check.workers(main).faults("delay").budget(4_000).run();
     report
         .assert_inconclusive("the result is unknown for `delay`")
-        .assert_says("after a slow statement and a later error of the database");
+        .assert_says("after a slow statement and an error of the database");
 }
 
 /// A slow statement precedes every poll, so each exit could be due to a timeout.

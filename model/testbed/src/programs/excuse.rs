@@ -72,7 +72,7 @@ impl Excuse {
     /// have stopped waiting otherwise.
     pub fn note_wait(&mut self, sent_at: i64, timer_due: Option<i64>, now: i64) {
         if now - sent_at >= SHORTEST_TIMEOUT && timer_due.is_some_and(|due| due <= now) {
-            self.doubt = Some(ExitDoubt::Timeout);
+            self.doubt.get_or_insert(ExitDoubt::Timeout);
         }
     }
 
@@ -84,7 +84,7 @@ impl Excuse {
             Some(ErrorClass::Contention | ErrorClass::Cancelled)
                 if now - sent_at >= SHORTEST_TIMEOUT =>
             {
-                self.doubt = Some(ExitDoubt::Timeout);
+                self.doubt.get_or_insert(ExitDoubt::Timeout);
             }
             // A shutdown cancels statements, and "current transaction is aborted" only follows an earlier error.
             None | Some(ErrorClass::Cancelled | ErrorClass::TransactionAborted) => {}
@@ -116,6 +116,7 @@ mod tests {
         excuse.note_reply(5 * SECOND, Some(ErrorClass::Cancelled), 5 * SECOND);
         assert_eq!(excuse.doubt(), Some(ExitDoubt::Timeout));
         excuse.note_reply(0, Some(ErrorClass::Serialization), 5 * SECOND);
+        excuse.note_wait(0, Some(6 * SECOND), 6 * SECOND);
         assert_eq!(excuse.doubt(), Some(ExitDoubt::TimeoutOrError));
     }
 

@@ -94,13 +94,19 @@ impl Compared<'_> {
         *last == Form::DistantTime || (*last == Form::LargeNumber && at_handler.is_time())
     }
 
+    /// Returns whether the new value outweighs a running state in another column. A number or a message does not.
+    fn is_final_state(&self) -> bool {
+        self.is_switched()
+            || self.is_postponed()
+            || (self.column.is_claimed && self.column.last == Form::Blank)
+    }
+
     /// Returns whether the new value does more than fill an empty column or raise a counter.
     fn is_transition(&self) -> bool {
         let column = self.column;
-        column.is_claimed
-            || (self.is_due && self.goal.is_some())
+        (self.is_due && self.goal.is_some())
             || self.is_postponed()
-            || (column.at_handler != Form::Blank && !self.is_incremented())
+            || ((column.is_claimed || column.at_handler != Form::Blank) && !self.is_incremented())
     }
 }
 
@@ -143,12 +149,7 @@ impl<'a> Comparison<'a> {
             Fate::Lost
         };
         if self.any(Compared::has_running_state) {
-            let is_state = |it: &Compared<'_>| {
-                it.is_switched()
-                    || it.is_postponed()
-                    || (it.column.is_claimed && !it.column.last.is_number())
-            };
-            return if self.any_news(is_state) {
+            return if self.any_news(Compared::is_final_state) {
                 Fate::Recorded
             } else {
                 lost_unless_postponed
@@ -158,11 +159,9 @@ impl<'a> Comparison<'a> {
         let is_free = !self.any(Compared::is_held)
             || self.any(|it| it.is_released() || (it.is_held() && it.column.is_lease));
         if is_free || self.any_news(Compared::is_transition) {
-            // Of two numbers, either may be the state.
-            let has_new_state = self.any_news(|it| it.is_switched() || it.is_postponed());
             let may_be_running =
                 self.any(Compared::may_have_running_state) && !self.any(Compared::is_state);
-            if has_new_state || !may_be_running {
+            if self.any_news(Compared::is_final_state) || !may_be_running {
                 Fate::Recorded
             } else {
                 Fate::Unclear

@@ -277,6 +277,9 @@ fn an_error_beside_a_number_that_the_claim_has_set_may_hide_a_running_state() {
             .gives(RECORDED, &["job owner=null attempts=3", "job flag=true"]);
     }
     queue("job locked=1", "job -").gives("unknown", &["job attempts=-1"]);
+    queue("job owner=me attempts=1", "job -").gives("unknown", &["job attempts=2"]);
+    queue("job locked=1 error=attempt_started", "job -").gives("unknown", &["job error=it_failed"]);
+    queue("job attempts=1 due=now+30", "job -").gives(RECORDED, &["job due=null"]);
     queue("job locked=1 attempts=1 due=now+30", "job -").gives(
         "unknown",
         &[
