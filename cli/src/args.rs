@@ -248,7 +248,7 @@ pub(crate) struct CheckOptions {
     pub(crate) seed: Option<Seeds>,
     /// Amount of work that a check of programs may do, in steps, or `unlimited`. A step is one
     /// reply or timer that a program gets. If the budget does not cover all orders of statements,
-    /// the result says what was checked. Runs with timers on time may take 25 times as many further
+    /// the result says what was checked. Runs with timers on time may take 40 times as many further
     /// steps [default: 20000, or 30000 with --handled or all kinds of faults]
     #[arg(long, value_name = "STEPS")]
     pub(crate) budget: Option<rowlock_pipeline::Budget>,

@@ -128,7 +128,7 @@ impl Episodes<'_> {
         let account = Account {
             grace: end..end.saturating_add(series.grace_steps),
             reserve_end: work::reserve_spent().saturating_add(series.reserve_steps),
-            least_horizon: 0,
+            least_wait: 0,
             is_essential: series.is_essential(),
             is_extra: series.is_extra(),
             stops_at_suspect: series.is_tentative,

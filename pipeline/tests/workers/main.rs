@@ -30,4 +30,5 @@ mod stories;
 mod sweeps;
 mod timers;
 mod two_faults;
+mod witness_costs;
 mod witnesses;

@@ -112,7 +112,7 @@ struct CaseKeys {
     handled: Option<String>,
     /// The amount of work that a check of programs may do, in steps, or `"unlimited"`. A step is
     /// one reply or timer that a program gets. The default is 20,000, or 30,000 with `handled` or if a simulator
-    /// injects all kinds of faults. Runs with timers on time may take 25 times as many further steps.
+    /// injects all kinds of faults. Runs with timers on time may take 40 times as many further steps.
     /// `--budget` overrides it.
     budget: Option<Budget>,
     /// Whether the search of all orders gets the budget before any random runs do. Set it if only

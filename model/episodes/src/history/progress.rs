@@ -239,13 +239,14 @@ impl JobProgress {
         self.unfinished().next().is_some() && !self.unfinished().any(|(job, _)| may_exist(*job))
     }
 
-    /// Returns the states of the unfinished jobs. If none of them has a known row, they share the default state.
-    pub(super) fn unfinished_states(&self) -> Vec<JobState> {
-        let mut states = Vec::from_iter(self.unfinished().map(|(_, job)| job.state()));
-        if states.is_empty() {
-            states.push(JobState::default());
+    /// Returns the numbers and the states of the unfinished jobs. If none of them has a known row, they share the number 0
+    /// and the default state.
+    pub(super) fn unfinished_jobs(&self) -> Vec<(u32, JobState)> {
+        let mut jobs = Vec::from_iter(self.unfinished().map(|(at, job)| (*at, job.state())));
+        if jobs.is_empty() {
+            jobs.push(Default::default());
         }
-        states
+        jobs
     }
 
     /// Returns the state of the job with this number.
@@ -435,7 +436,8 @@ mod tests {
 
     #[test]
     fn the_state_of_a_job_depends_on_its_writes_and_on_the_life_of_its_owner() {
-        let state = |steps| after(steps).unfinished_states();
+        let state =
+            |steps| Vec::from_iter(after(steps).unfinished_jobs().into_iter().map(|it| it.1));
         assert_eq!(state("+cX"), [after("+cHX").state_of(1)]);
         assert_eq!(state("+cX"), state("+cHd+c!X"));
         assert_ne!(state("+cX"), state("+c!"));

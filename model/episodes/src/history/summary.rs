@@ -235,13 +235,18 @@ impl Summary {
         episode.suspended.is_some() || episode.has_planned_crash || episode.has_planned_pause
     }
 
-    /// Returns the states of the unfinished jobs.
-    pub(crate) fn unfinished_states(&self) -> Vec<JobState> {
-        let mut states = self.progress.unfinished_states();
-        for state in &mut states {
+    /// Returns the numbers and the states of the unfinished jobs.
+    pub(crate) fn unfinished_jobs(&self) -> Vec<(u32, JobState)> {
+        let mut jobs = self.progress.unfinished_jobs();
+        for (_, state) in &mut jobs {
             state.lacks_workers = self.has_stopped_workers();
         }
-        states
+        jobs
+    }
+
+    /// Returns the states of the unfinished jobs.
+    pub(crate) fn unfinished_states(&self) -> Vec<JobState> {
+        Vec::from_iter(self.unfinished_jobs().into_iter().map(|(_, state)| state))
     }
 
     /// Returns the first end condition that is violated.

@@ -9,7 +9,7 @@ use super::witness::{Excerpt, OTHER_ORDERS, with_last, with_starts};
 use crate::history::{Ending, InjectedFault, JobState, Summary};
 use crate::plan::{Action, Plan, Trigger};
 use crate::roster::Roster;
-use crate::time::{BRIEF, LOST_AFTER, SETTLING, TAIL};
+use crate::time::{BRIEF, HOUR, LOST_AFTER, SETTLING, TAIL};
 
 /// What a witness must find out, in the order in which a series asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +29,8 @@ pub(crate) struct Subject {
     kind: Option<FaultKind>,
     /// Whether that was an outage which lets no deadline expire.
     is_brief: bool,
+    /// Whether another fault has preceded it in the same episode.
+    is_second: bool,
     /// Whether a running worker may remember the fault. Otherwise only the database shows it.
     pub(super) is_remembered: bool,
     pub(super) state: JobState,
@@ -42,6 +44,14 @@ impl Subject {
         Subject {
             kind: fault.map(|it| it.fault.kind()),
             is_brief: fault.is_some_and(is_brief),
+            is_second: fault.is_some_and(|it| {
+                summary
+                    .faults
+                    .iter()
+                    .filter(|other| other.episode == it.episode)
+                    .count()
+                    > 1
+            }),
             is_remembered: state.has_live_owner
                 || fault.is_some_and(|it| it.has_survivor)
                 || doubts.any(|doubt| !doubt.suggests_standby()),
@@ -71,6 +81,7 @@ impl Suggestion {
         let subject = Subject {
             kind,
             is_brief: false,
+            is_second: false,
             is_remembered: true,
             state: JobState::default(),
         };
@@ -83,12 +94,27 @@ impl Suggestion {
         }
     }
 
+    /// Returns whether this is the recovery from a single fault or none, which a passing row promises.
+    pub(crate) fn is_promised_recovery(&self) -> bool {
+        self.question == Question::Recovery && self.excerpt.faults <= 1
+    }
+
+    /// Returns whether a worker may remember the fault that has preceded one of the waits.
+    pub(crate) fn is_remembered(&self) -> bool {
+        self.subjects.iter().any(|(it, _)| it.is_remembered)
+    }
+
+    /// Returns the microseconds for which a job was seen to wait at most.
+    pub(crate) fn longest_wait(&self) -> i64 {
+        let waits = self.subjects.iter().map(|(_, micros)| *micros);
+        waits.max().unwrap_or(0)
+    }
+
     /// Returns the microseconds for which a witness is expected to wait at least, if a horizon lasts for `horizon`.
     pub(crate) fn least_wait(&self, horizon: i64) -> i64 {
-        let waits = self.subjects.iter().map(|(_, micros)| *micros);
         match self.question {
             Question::Recovery | Question::Repetition if !self.excerpt.is_exact() => {
-                waits.max().unwrap_or(0)
+                self.longest_wait()
             }
             // After the day that a witness has skipped, the job may have needed only a few more polls.
             _ => horizon,
@@ -147,6 +173,10 @@ impl Suggestion {
 pub(super) struct Skips {
     /// For how long the unfinished jobs of the latest episode had waited at their last skips, in microseconds.
     waits: BTreeMap<Subject, i64>,
+    /// The circumstances in which each claimed job was given up, after each number of faults. Their witness follows the job
+    /// to its handler, so the later states of its recovery need no other. A job counts as given up once no worker can
+    /// remember the fault, or after half an hour.
+    abandoned: BTreeMap<(u32, usize), Subject>,
     /// The circumstances of each job that was handled but not acknowledged at its first skip.
     left: BTreeMap<u32, Subject>,
     /// The time of the last skip.
@@ -194,10 +224,18 @@ impl Skips {
             return;
         }
         let end = fault.map_or(0, |it| it.until.unwrap_or(it.since));
-        for state in summary.unfinished_states() {
-            let waited = now - end.max(summary.episode.since);
-            self.waits
-                .insert(Subject::new(fault, state, summary), waited);
+        let waited = now - end.max(summary.episode.since);
+        for (job, state) in summary.unfinished_jobs() {
+            let mut subject = Subject::new(fault, state, summary);
+            let key = (job, summary.faults.len());
+            if let Some(first) = self.abandoned.get(&key) {
+                subject = first.clone();
+            } else if !subject.state.writes.is_empty()
+                && (!subject.is_remembered || waited >= HOUR / 2)
+            {
+                self.abandoned.insert(key, subject.clone());
+            }
+            self.waits.insert(subject, waited);
         }
     }
 
@@ -235,6 +273,7 @@ impl Skips {
 
     pub(super) fn end_episode(&mut self, ending: &Ending, summary: &Summary, now: i64) {
         let waits = Vec::from_iter(std::mem::take(&mut self.waits));
+        self.abandoned.clear();
         let exemptions = std::mem::replace(&mut self.earlier_exemptions, summary.exempt.len());
         let Ending::Settled { idle, .. } = ending else {
             return;

@@ -42,6 +42,9 @@ const SILENT: (u32, i64) = (5, SECOND);
 /// a late repetition likewise stays within the maximum delay for this many steps.
 const FIRST_QUIET_STEPS: usize = 200;
 
+/// The number of steps in a [respite](Pace::take_respite).
+const RESPITE_STEPS: usize = 200;
+
 /// Returns by how much the next timer of a process fires late. `quiet` is the time
 /// since the last job, fault or new event, and `silent_timers` is the number of its timers that
 /// have had no effect since then. Firing timers late lets a long idle period pass in few steps.
@@ -73,6 +76,11 @@ fn next_stop(time: i64, period: i64) -> i64 {
 fn pending(timers: &[(usize, i64)], now: i64) -> impl Iterator<Item = (usize, i64)> {
     let timers = timers.iter().copied();
     timers.filter(move |(_, due)| (1..=2 * LOST_AFTER).contains(&(due - now)))
+}
+
+fn has_failed_handler(summary: &Summary) -> bool {
+    let mut faults = summary.own_faults().iter();
+    faults.any(|it| it.fault.fails_handler())
 }
 
 impl Situation {
@@ -147,7 +155,8 @@ impl Pace {
         } else if quiet_steps == 0 {
             self.episode.changed_states = summary.unfinished_states();
         }
-        let quiet = self.quiet_time(summary, now, quiet_steps);
+        let has_respite = self.take_respite(summary, situation, has_new_writer);
+        let quiet = i64::from(!has_respite) * self.quiet_time(summary, now, quiet_steps);
         let is_silent = self.count_round(situation);
         self.episode.is_in_horizon = self.needs_horizon(judge, situation, quiet_from);
         self.episode.is_in_tail = self.needs_tail(judge, now);
@@ -221,6 +230,32 @@ impl Pace {
         }
         episode.tail_micros += i64::from(episode.is_in_tail) * (until - now);
         Next::Wait { until, late }
+    }
+
+    /// Begins a *respite* if one is due, and returns whether the next wait is a part of one. In a respite, the timers of an
+    /// ordinary episode are only as late as they are just after a fault.
+    ///
+    /// Skips can keep the workers from recovering a job, for example by ending every term of their leader. The witness
+    /// of a recovery that seems to take hours, or of a loss, is costly. A job that has waited for an hour therefore gets a
+    /// respite, and another after each new write and whenever its wait has doubled.
+    fn take_respite(
+        &mut self,
+        summary: &Summary,
+        situation: &Situation,
+        has_new_writer: bool,
+    ) -> bool {
+        let waited = situation.now - self.lull.since;
+        // Many queues never retry a failed job, and all of those get a witness anyway.
+        let is_stuck = waited >= HOUR
+            && summary.episode.unmet.is_some()
+            && situation.scheduled.is_none()
+            && !summary.plan().is_exact()
+            && !has_failed_handler(summary);
+        let respite = &mut self.lull.respite;
+        if is_stuck && (has_new_writer || respite.is_none_or(|(last, _)| waited >= 2 * last)) {
+            *respite = Some((waited, situation.steps));
+        }
+        is_stuck && respite.is_some_and(|(_, from)| situation.steps - from < RESPITE_STEPS)
     }
 
     /// Counts the steps and the polls since the last wait. Returns whether no worker has done anything in them.
@@ -357,11 +392,8 @@ impl Pace {
         let has_contract = judge.roster().has_contract;
         let is_unmet = summary.episode.unmet.is_some();
         // Many queues never retry a failed job, so the wait for a retry is the usual case, and must be cheap.
-        let awaits_retry = summary
-            .own_faults()
-            .iter()
-            .any(|it| it.fault.fails_handler())
-            && situation.now - self.lull.since > SETTLING;
+        let awaits_retry =
+            has_failed_handler(summary) && situation.now - self.lull.since > SETTLING;
         let awaits_job = is_unmet && (awaits_retry || is_long_quiet(plan, quiet_steps));
         let awaits_repetition = has_contract
             && !is_unmet

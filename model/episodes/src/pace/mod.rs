@@ -156,6 +156,8 @@ struct Lull {
     timeouts: BTreeMap<Option<u64>, u32>,
     /// The time at which each worker first held an unfinished job.
     first_claims: BTreeMap<usize, i64>,
+    /// The time without progress and the steps of the run at which the last [respite](Pace::take_respite) began.
+    respite: Option<(i64, usize)>,
 }
 
 impl Pace {

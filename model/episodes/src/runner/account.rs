@@ -18,9 +18,9 @@ pub(crate) struct Account {
     pub(crate) grace: Range<u64>,
     /// The count of [steps from the reserve](work::reserve_spent) at which that is used up.
     pub(crate) reserve_end: u64,
-    /// The time in microseconds that the next horizons must last in order to be of any use. One that the reserve
+    /// The time in microseconds that the next episodes must last in order to be of any use. One that the reserve
     /// cannot pay for is given up early.
-    pub(crate) least_horizon: i64,
+    pub(crate) least_wait: i64,
     /// Whether the reserve also pays for the long handlers of ordinary episodes, because a row cannot do without them.
     pub(crate) is_essential: bool,
     /// Whether the reserve pays for ordinary episodes in full, as long as it lasts.
@@ -65,10 +65,8 @@ impl Episode<'_> {
         let horizon = pace.horizon();
         let is_long = pace.is_exact() && pace.exact_steps() > BUDGETED_STEPS;
         let needs_reserve = self.plan.is_exact() || horizon.is_some();
-        let missing = horizon.map_or(0, |it| {
-            let whole = it.steps_for(account.least_horizon);
-            whole.saturating_sub(it.steps)
-        });
+        let remaining = account.least_wait - (self.now() - self.summary().episode.since);
+        let missing = horizon.map_or(0, |it| it.steps_for(remaining.max(0)));
         let draws = (needs_reserve || account.is_extra || (account.is_essential && is_long))
             && missing < account.reserve_left();
         work::draw_on_reserve(draws);

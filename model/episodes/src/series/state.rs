@@ -22,7 +22,7 @@ use rowlock_testbed::sampler::Sampler;
 pub type OnProgress<'a> = dyn FnMut(u64, u64) -> ControlFlow<String> + 'a;
 
 /// How many times its budget a check may draw from the [reserve](rowlock_model::work).
-pub const RESERVE_FACTOR: u64 = 25;
+pub const RESERVE_FACTOR: u64 = 40;
 
 /// An independent part of a check of programs. It is a sequence of *episodes*, each of which consists of some
 /// jobs and usually at most one fault.

@@ -1,6 +1,9 @@
 //! Has witnesses decide the [suggestions](Suggestion) of a series, and tests the excuses of its repetitions.
 
+use std::cmp::Reverse;
+
 use rowlock_model::fault::RowNote;
+use rowlock_model::note::Note;
 use rowlock_model::work;
 
 use super::state::{Halt, SeriesRun};
@@ -11,7 +14,7 @@ use crate::time::simulated_time;
 
 /// A witness on which a pass depends may use the reserve divided by the first number, and any other by the second. The rest
 /// is for the witnesses of violations.
-const RESERVE_DIVISORS: (u64, u64) = (2, 8);
+const RESERVE_DIVISORS: (u64, u64) = (2, 12);
 
 /// Why no witness has decided a suggestion.
 enum Miss {
@@ -71,12 +74,21 @@ impl SeriesRun<'_> {
                 .filter(|(_, it)| is_open(it))
         };
         let is_needed = |it: &Suggestion| {
-            it.question == Question::Recovery
+            it.is_promised_recovery()
                 || it.kind.is_none()
-                || open().any(|(_, other)| it.implies(other))
+                || open().any(|(_, other)| other.is_promised_recovery() && it.implies(other))
         };
-        let (at, next) =
-            open().min_by_key(|(_, it)| (!is_needed(it), it.question, it.excerpt.micros()))?;
+        let (at, next) = open().min_by_key(|(_, it)| {
+            // The witness of the slowest recovery also covers the faster ones, so it comes first unless a worker's memory may tell them apart.
+            let wait = (it.question == Question::Recovery && !it.is_remembered())
+                .then(|| it.longest_wait());
+            (
+                !is_needed(it),
+                it.question,
+                Reverse(wait),
+                it.excerpt.micros(),
+            )
+        })?;
         Some((at, is_needed(next)))
     }
 
@@ -104,7 +116,8 @@ impl SeriesRun<'_> {
             let account = self.trials.runner.account.clone();
             self.trials.runner.account.reserve_end =
                 work::reserve_spent() + account.reserve_left() / divisor;
-            self.trials.runner.account.least_horizon = wait;
+            // Beyond the horizon, skips may have doubled the wait.
+            self.trials.runner.account.least_wait = wait.min(horizon.max(wait / 2));
             let judgment = self.trials.run(Trial::new(plans, Start::Next));
             self.trials.runner.account = account;
             let judgment = judgment?;
@@ -118,6 +131,10 @@ impl SeriesRun<'_> {
                     if is_needed {
                         let steps = so_far.steps_for(wait).max(2 * so_far.steps);
                         self.profile.note_missing_steps(divisor * steps);
+                    }
+                    // The job has waited for longer than it did with skips, so it may be lost.
+                    if suggestion.question == Question::Recovery && so_far.micros > wait {
+                        self.note_unwitnessed_recovery(suggestion);
                     }
                     return Ok(Some(Miss::Unfinished));
                 }
@@ -158,13 +175,21 @@ impl SeriesRun<'_> {
         Ok(self.keep_repetition()?)
     }
 
+    fn note_unwitnessed_recovery(&mut self, suggestion: &Suggestion) {
+        let wait = simulated_time(suggestion.least_wait(self.trials.judge.horizon()));
+        let result = format!("a job was handled after more than {wait} with late timers");
+        self.note_unwitnessed(suggestion.kind, &result);
+    }
+
     fn note_undecided(&mut self, suggestion: &Suggestion) {
         let wait = simulated_time(suggestion.least_wait(self.trials.judge.horizon()));
         let text = match suggestion.question {
-            Question::Recovery => {
-                let result = format!("a job was handled after more than {wait} with late timers");
-                return self.note_unwitnessed(suggestion.kind, &result);
+            Question::Recovery if !suggestion.is_promised_recovery() => {
+                let text = "the recovery of a job from two faults was tested only with late timers";
+                let note = Note::coverage(text).under_row(suggestion.kind);
+                return note.merge_into(&mut self.gaps.notes);
             }
+            Question::Recovery => return self.note_unwitnessed_recovery(suggestion),
             Question::Repetition => format!(
                 "a job may be handled again after {wait}, but the budget did not suffice to follow every poll for that long"
             ),
