@@ -81,7 +81,7 @@ fn busily_abandoning(budget: u32) -> Check {
 
 #[test]
 fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
-    busily_abandoning(4_000)
+    busily_abandoning(2_500)
         .run()
         .assert_inconclusive("a job may have been lost")
         .assert_says("crash unknown")
@@ -89,13 +89,13 @@ fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
             "while timers were late, but the budget sufficed to follow every poll only for",
         )
         .assert_says("FAULT: crashes")
-        .assert_says("--budget 20000");
+        .assert_says("--budget 10000");
 }
 
 #[test]
 #[ignore = "long"]
 fn the_budget_that_an_undecided_loss_names_decides_it() {
-    busily_abandoning(20_000)
+    busily_abandoning(10_000)
         .run()
         .assert_fails("none: once; crash: NEVER")
         .assert_says("the job was still not handled after 24 simulated hours")
@@ -182,7 +182,7 @@ fn another_number_in_an_event_does_not_finish_a_job() {
 fn a_job_that_is_never_acknowledged_is_not_handled_once_without_the_horizon() {
     let check = || counting(false).faults("none");
     check()
-        .budget(2_500)
+        .budget(1_500)
         .run()
         .assert_inconclusive("the result is unknown for `none`")
         .assert_says("a handled job stays in the database unchanged")
