@@ -133,6 +133,25 @@ impl Suggestion {
 
     /// Returns the runs that can decide the question. A later one is needed only if a fault misses in those before it.
     pub(crate) fn witnesses(&self, roster: &Roster, horizon: i64) -> Vec<Vec<Plan>> {
+        let mut runs = with_starts(self.plans(&self.excerpt, horizon), roster);
+        // The place of the fault, such as a heartbeat, may need another order, or workers that are busy for longer.
+        let first = runs[0].clone();
+        runs.extend((1..=OTHER_ORDERS).map(|nth| {
+            with_last(&first, |plan| {
+                plan.seed = plan.seed.wrapping_add(nth);
+                let job = Trigger::WithPreviousJob.then(Action::AddJob);
+                plan.rules
+                    .extend(vec![job; plan.jobs().min(1) * 2 * nth as usize]);
+            })
+        }));
+        // Only an earlier fault may lead to that place, as the end of a leader leads to an election.
+        let whole = self.excerpt.with_earlier_faults();
+        runs.extend(whole.map(|it| with_starts(self.plans(&it, horizon), roster).swap_remove(0)));
+        runs
+    }
+
+    /// Returns the exact plans for an `excerpt` that ends with the episodes of the suggestion.
+    fn plans(&self, excerpt: &Excerpt, horizon: i64) -> Vec<Plan> {
         let settling = match self.question {
             Question::Recovery => 0,
             // A pause lasts for as long as its rival needs to take the job over.
@@ -140,7 +159,7 @@ impl Suggestion {
             Question::Repetition => horizon.max(2 * self.elapsed),
             Question::Rest => horizon,
         };
-        let mut plans = self.excerpt.plans(horizon, settling);
+        let mut plans = excerpt.plans(horizon, settling);
         let last = plans.len() - 1;
         for (at, plan) in plans.iter_mut().enumerate() {
             plan.settling.ends_at_repetition = true;
@@ -153,18 +172,7 @@ impl Suggestion {
         if self.question == Question::Rest {
             plans[last].settling.micros = horizon.max(LOST_AFTER) + TAIL;
         }
-        let mut runs = with_starts(plans, roster);
-        // The place of the fault, such as a heartbeat, may need another order, or workers that are busy for longer.
-        let first = runs[0].clone();
-        runs.extend((1..=OTHER_ORDERS).map(|nth| {
-            with_last(&first, |plan| {
-                plan.seed = plan.seed.wrapping_add(nth);
-                let job = Trigger::WithPreviousJob.then(Action::AddJob);
-                plan.rules
-                    .extend(vec![job; plan.jobs().min(1) * 2 * nth as usize]);
-            })
-        }));
-        runs
+        plans
     }
 }
 

@@ -25,7 +25,9 @@ pub(crate) struct Excerpt {
     /// The plans, each with the microseconds that its episode has taken.
     episodes: Vec<(Plan, i64)>,
     /// The number of faults that have struck in them.
-    pub(crate) faults: usize,
+    pub(super) faults: usize,
+    /// The episodes of the run that precede the first of them.
+    earlier: Vec<(Plan, i64)>,
 }
 
 impl Excerpt {
@@ -55,8 +57,18 @@ impl Excerpt {
         };
         Excerpt {
             episodes: episodes.iter().map(episode).collect(),
+            earlier: Vec::from_iter(
+                (0..episodes.first().map_or(0, |at| *at)).map(|at| episode(&at)),
+            ),
             faults: faults().filter(|it| episodes.contains(&it.episode)).count(),
         }
+    }
+
+    /// Returns whether the last episodes of the run with this `summary` have had all faults of the excerpt.
+    pub(crate) fn has_struck_in(&self, summary: &Summary) -> bool {
+        let first = summary.plans.len().saturating_sub(self.episodes.len());
+        let struck = summary.faults.iter().filter(|it| it.episode >= first);
+        struck.count() >= self.faults
     }
 
     /// Returns the excerpt with one episode that has a fault.
@@ -64,6 +76,7 @@ impl Excerpt {
         Excerpt {
             episodes: vec![(plan, 0)],
             faults: 1,
+            earlier: Vec::new(),
         }
     }
 
@@ -77,6 +90,20 @@ impl Excerpt {
     /// Returns the microseconds that the episodes have taken.
     pub(crate) fn micros(&self) -> i64 {
         self.episodes.iter().map(|(_, micros)| micros).sum()
+    }
+
+    /// Returns the excerpt together with all earlier episodes, if any of those has a fault.
+    pub(super) fn with_earlier_faults(&self) -> Option<Excerpt> {
+        let faults = self
+            .earlier
+            .iter()
+            .filter_map(|(plan, _)| plan.fault())
+            .count();
+        (faults > 0).then(|| Excerpt {
+            episodes: [&self.earlier[..], &self.episodes].concat(),
+            faults: self.faults + faults,
+            earlier: Vec::new(),
+        })
     }
 
     /// Returns the exact plans. Each waits for a job for twice as long as its episode has taken, and at least for the

@@ -125,7 +125,7 @@ impl SeriesRun<'_> {
             let so_far = summary.episode.horizon.unwrap_or_default();
             let row = summary.last_kind();
             match judgment {
-                Judgment::Passed if summary.faults.len() < suggestion.excerpt.faults => continue,
+                Judgment::Passed if !suggestion.excerpt.has_struck_in(summary) => continue,
                 Judgment::Passed => {}
                 Judgment::Unknown(reason) if reason.is_cut_short() => {
                     if is_needed {

@@ -124,3 +124,24 @@ fn a_repetition_shows_a_recovery_only_if_no_worker_remembers_the_fault() {
     assert!(!implies(Crash, Shutdown));
     assert!(!implies(Drop, Drop));
 }
+
+#[test]
+fn the_last_witness_repeats_the_earlier_faults_that_may_lead_to_its_place() {
+    let crash = || vec![Trigger::Now.then(Action::Inject(fault(Crash)))];
+    let first = begin(plan(crash())).job().suffer(Crash).handle(1);
+    let second = first.next_job(crash()).suffer(Crash).skip();
+    let suggestion = second.handle(1).settle().suggestion();
+    let runs = suggestion.witnesses(&Roster::of_queue(&[0, 0]), HOUR);
+    let faults = |plans: &[Plan]| plans.iter().filter_map(Plan::fault).count();
+    assert_eq!((faults(&runs[0]), faults(runs.last().unwrap())), (1, 2));
+}
+
+#[test]
+fn the_later_states_of_a_recovery_need_no_witness_unless_a_worker_remembers_the_fault() {
+    let subjects = |kind| {
+        let waiting = first_job().claim().suffer(kind).skip();
+        let released = waiting.update(1, RELEASE).skip().handle(1).delete(1);
+        released.settle().suggestion().subjects.len()
+    };
+    assert_eq!((subjects(Crash), subjects(Drop)), (1, 2));
+}
