@@ -74,14 +74,14 @@ fn a_periodic_write_does_not_extend_the_counterexample_of_a_lost_job() {
     assert!(lines < 300, "the report has {lines} lines");
 }
 
-/// The horizon of these workers takes 120,000 steps.
+/// The horizon of these workers takes 180,000 steps.
 fn busily_abandoning(budget: u32) -> Check {
-    abandoning(0.12).check().faults("crash").budget(budget)
+    abandoning(0.08).check().faults("crash").budget(budget)
 }
 
 #[test]
 fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
-    busily_abandoning(2_500)
+    busily_abandoning(4_000)
         .run()
         .assert_inconclusive("a job may have been lost")
         .assert_says("crash unknown")
@@ -89,13 +89,13 @@ fn a_loss_that_the_budget_leaves_undecided_has_a_story_and_names_a_budget() {
             "while timers were late, but the budget sufficed to follow every poll only for",
         )
         .assert_says("FAULT: crashes")
-        .assert_says("--budget 10000");
+        .assert_says("--budget 20000");
 }
 
 #[test]
 #[ignore = "long"]
 fn the_budget_that_an_undecided_loss_names_decides_it() {
-    busily_abandoning(10_000)
+    busily_abandoning(20_000)
         .run()
         .assert_fails("none: once; crash: NEVER")
         .assert_says("the job was still not handled after 24 simulated hours")
@@ -180,14 +180,20 @@ fn another_number_in_an_event_does_not_finish_a_job() {
 
 #[test]
 fn a_job_that_is_never_acknowledged_is_not_handled_once_without_the_horizon() {
-    let check = || counting(false).faults("none");
-    check()
+    let worker = Poller {
+        acknowledgment: None,
+        ..abandoning(0.25)
+    };
+    worker
+        .check()
+        .faults("none")
         .budget(1_500)
         .run()
         .assert_inconclusive("the result is unknown for `none`")
         .assert_says("a handled job stays in the database unchanged")
         .assert_says("--budget");
-    check().run().assert_fails("none: TWICE");
+    let report = counting(false).faults("none").run();
+    report.assert_fails("none: TWICE");
 }
 
 /// The worker releases all jobs after every 2,000 polls.
