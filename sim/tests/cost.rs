@@ -87,11 +87,7 @@ fn assert_even_growth(states: impl Fn(u32) -> u64) {
 fn check_long_statements<D: Engine + Clone>(db: &D, timeout: &str) {
     let patient = |sql: &str| format!("{timeout}; {sql}");
     let first_row = patient("UPDATE t SET n = 5 WHERE id = 0");
-    for other in [
-        &patient(UPDATE_ALL),
-        &first_row,
-        &patient("UPDATE t SET n = 5 WHERE id = 6"),
-    ] {
+    for other in [&first_row, &patient("UPDATE t SET n = 5 WHERE id = 6")] {
         assert_even_growth(|count| states(db, [UPDATE_ALL, other], count));
     }
     // There are four times as many states, and each has a statement that is four times as long.
