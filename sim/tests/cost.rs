@@ -39,8 +39,8 @@ fn rows(row: &str, count: u32) -> String {
 }
 
 /// Returns the search of one process for each of the `scripts`, on a table with `count` further rows. A line break
-/// in a script begins another request.
-fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32) -> Explorer {
+/// in a script begins another request. Each request must succeed, unless it `may_fail`.
+fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32, may_fail: bool) -> Explorer {
     let setup = format!(
         "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (0, 0), {}",
         rows("(#, 0)", count)
@@ -53,8 +53,8 @@ fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32) -> Explorer
             async move {
                 let mut session = worker.session();
                 for request in script.lines() {
-                    // An order may end in a deadlock or a timeout.
-                    drop(session.batch_execute(request).await);
+                    let result = session.batch_execute(request).await;
+                    assert!(may_fail || result.is_ok(), "{request}");
                 }
             }
         });
@@ -64,7 +64,7 @@ fn explorer<D: Engine + Clone>(db: &D, scripts: &[&str], count: u32) -> Explorer
 
 /// Returns the number of states of that search.
 fn states<D: Engine + Clone>(db: &D, scripts: [&str; 2], count: u32) -> u64 {
-    let found = explorer(db, &scripts, count).run().unwrap();
+    let found = explorer(db, &scripts, count, false).run().unwrap();
     assert!(matches!(found.verdict, Verdict::Holds), "{}", found.verdict);
     found.counts.states
 }
@@ -126,7 +126,7 @@ fn check_waiting_rivals<D: Engine + Clone>(db: &D) {
     ] {
         for long in [lock_all, UPDATE_ALL] {
             let scripts = [&[long], rivals].concat();
-            assert_same_outcomes(|| explorer(db, &scripts, 20), &scripts.join(" and "));
+            assert_same_outcomes(|| explorer(db, &scripts, 20, true), &scripts.join(" and "));
         }
     }
 }
@@ -152,7 +152,14 @@ fn a_rival_that_can_time_out_keeps_every_preemption_of_a_long_statement() {
         preemptions: 1,
         ..Bounds::default()
     };
-    let explorer = || explorer(&MySql::new(Flavor::MARIADB_11_8), &[UPDATE_ALL, rival], 20);
+    let explorer = || {
+        explorer(
+            &MySql::new(Flavor::MARIADB_11_8),
+            &[UPDATE_ALL, rival],
+            20,
+            true,
+        )
+    };
     assert_same_outcomes(|| explorer().bounds(bounds.clone()).default_clock(), rival);
 }
 
