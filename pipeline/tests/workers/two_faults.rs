@@ -8,7 +8,8 @@ use crate::poller::{claim, finish, ids, queue, queue_with, report_handled, run, 
 
 /// Returns the check of workers whose leases are in a table of their own. The reaper deletes an expired lease,
 /// which does not change the job, and then releases the job. If it `is_atomic`, both are one transaction.
-fn reaping_queue(is_atomic: bool) -> Check {
+/// Each poll begins with the statements of `maintenance`, and ends with a sleep of `seconds`.
+fn reaping_queue(is_atomic: bool, maintenance: &'static [&'static str], seconds: f64) -> Check {
     let main = move |process: Process| async move {
         let db = &mut Connection::open(&process).await?;
         let take = format!(
@@ -16,6 +17,9 @@ fn reaping_queue(is_atomic: bool) -> Check {
             claim("attempts = 1", "attempts = 0", 1)
         );
         loop {
+            for sql in maintenance {
+                run(db, sql).await?;
+            }
             if is_atomic {
                 run(db, "BEGIN").await?;
             }
@@ -37,7 +41,7 @@ fn reaping_queue(is_atomic: bool) -> Check {
                 let end = "WITH ended AS (DELETE FROM lease WHERE job = $1) DELETE FROM job WHERE id = $1";
                 db.execute(end, &[&job]).await?;
             }
-            sleep(&process, 20.0).await;
+            sleep(&process, seconds).await;
         }
     };
     let check = queue_with("CREATE TABLE lease (job int, until timestamptz)").workers(main);
@@ -46,14 +50,23 @@ fn reaping_queue(is_atomic: bool) -> Check {
 
 #[test]
 fn a_crash_between_the_two_writes_of_a_reaper_loses_the_job() {
-    reaping_queue(false)
+    reaping_queue(false, &[], 20.0)
         .run()
         .assert_fails("none: once; crash: NEVER after two faults")
         .assert_says_if_verbose("and during the recovery");
-    reaping_queue(true)
+    reaping_queue(true, &[], 20.0)
         .run()
         .assert_passes("none: once; crash: twice")
         .assert_says("at 4 of 4 places");
+}
+
+#[test]
+fn a_recovery_from_two_faults_that_the_reserve_cannot_follow_leaves_the_row_unknown() {
+    const RESCUE: &str = "UPDATE job SET attempts = 0 WHERE attempts = 1 \
+        AND created < now() - interval '20 hours' AND id NOT IN (SELECT job FROM lease)";
+    reaping_queue(false, &[RESCUE], 1.0)
+        .run()
+        .assert_inconclusive("a job was handled after more than");
 }
 
 /// Returns the check of workers that take over an expired job only once. If they `release` it in a second write,

@@ -191,6 +191,11 @@ impl Summary {
         &self.faults[self.episode.earlier_faults..]
     }
 
+    /// Iterates over the faults that have struck in the episode with this index.
+    pub(crate) fn faults_of(&self, episode: usize) -> impl Iterator<Item = &InjectedFault> {
+        self.faults.iter().filter(move |it| it.episode == episode)
+    }
+
     /// Returns the last two faults of the run, if they have struck in the same episode.
     pub(crate) fn double_fault(&self) -> Option<&[InjectedFault; 2]> {
         let pair = self.faults.last_chunk();

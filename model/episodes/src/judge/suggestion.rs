@@ -44,14 +44,7 @@ impl Subject {
         Subject {
             kind: fault.map(|it| it.fault.kind()),
             is_brief: fault.is_some_and(is_brief),
-            is_second: fault.is_some_and(|it| {
-                summary
-                    .faults
-                    .iter()
-                    .filter(|other| other.episode == it.episode)
-                    .count()
-                    > 1
-            }),
+            is_second: fault.is_some_and(|it| summary.faults_of(it.episode).count() > 1),
             is_remembered: state.has_live_owner
                 || fault.is_some_and(|it| it.has_survivor)
                 || doubts.any(|doubt| !doubt.suggests_standby()),
@@ -92,11 +85,6 @@ impl Suggestion {
             elapsed: 0,
             excerpt: Excerpt::of_plan(plan),
         }
-    }
-
-    /// Returns whether this is the recovery from a single fault or none, which a passing row promises.
-    pub(crate) fn is_promised_recovery(&self) -> bool {
-        self.question == Question::Recovery && self.excerpt.faults <= 1
     }
 
     /// Returns whether a worker may remember the fault that has preceded one of the waits.
@@ -202,7 +190,7 @@ fn fault_of(job: u32, summary: &Summary) -> Option<&InjectedFault> {
     let episode = summary.episode_of(job);
     let later = summary.faults.iter().find(|it| it.episode >= episode);
     let episode = later.or(summary.faults.last())?.episode;
-    summary.faults.iter().rfind(|it| it.episode == episode)
+    summary.faults_of(episode).last()
 }
 
 fn subject_of(job: u32, summary: &Summary) -> Subject {

@@ -97,7 +97,7 @@ impl SavedEpisodes {
             return None;
         }
         self.plans.iter().enumerate().find_map(|(episode, plan)| {
-            let struck = summary.faults.iter().filter(|it| it.episode == episode);
+            let struck = summary.faults_of(episode);
             Some(plan.faulty_rules().nth(struck.count())?.fault()?.kind())
         })
     }

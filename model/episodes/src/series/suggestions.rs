@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use rowlock_model::fault::RowNote;
-use rowlock_model::note::Note;
 use rowlock_model::work;
 
 use super::state::{Halt, SeriesRun};
@@ -74,9 +73,9 @@ impl SeriesRun<'_> {
                 .filter(|(_, it)| is_open(it))
         };
         let is_needed = |it: &Suggestion| {
-            it.is_promised_recovery()
+            it.question == Question::Recovery
                 || it.kind.is_none()
-                || open().any(|(_, other)| other.is_promised_recovery() && it.implies(other))
+                || open().any(|(_, other)| it.implies(other))
         };
         let (at, next) = open().min_by_key(|(_, it)| {
             // The witness of the slowest recovery also covers the faster ones, so it comes first unless a worker's memory may tell them apart.
@@ -132,10 +131,6 @@ impl SeriesRun<'_> {
                         let steps = so_far.steps_for(wait).max(2 * so_far.steps);
                         self.profile.note_missing_steps(divisor * steps);
                     }
-                    // The job has waited for longer than it did with skips, so it may be lost.
-                    if suggestion.question == Question::Recovery && so_far.micros > wait {
-                        self.note_unwitnessed_recovery(suggestion);
-                    }
                     return Ok(Some(Miss::Unfinished));
                 }
                 judgment => match self.resolve(judgment) {
@@ -175,21 +170,13 @@ impl SeriesRun<'_> {
         Ok(self.keep_repetition()?)
     }
 
-    fn note_unwitnessed_recovery(&mut self, suggestion: &Suggestion) {
-        let wait = simulated_time(suggestion.least_wait(self.trials.judge.horizon()));
-        let result = format!("a job was handled after more than {wait} with late timers");
-        self.note_unwitnessed(suggestion.kind, &result);
-    }
-
     fn note_undecided(&mut self, suggestion: &Suggestion) {
         let wait = simulated_time(suggestion.least_wait(self.trials.judge.horizon()));
         let text = match suggestion.question {
-            Question::Recovery if !suggestion.is_promised_recovery() => {
-                let text = "the recovery of a job from two faults was tested only with late timers";
-                let note = Note::coverage(text).under_row(suggestion.kind);
-                return note.merge_into(&mut self.gaps.notes);
+            Question::Recovery => {
+                let result = format!("a job was handled after more than {wait} with late timers");
+                return self.note_unwitnessed(suggestion.kind, &result);
             }
-            Question::Recovery => return self.note_unwitnessed_recovery(suggestion),
             Question::Repetition => format!(
                 "a job may be handled again after {wait}, but the budget did not suffice to follow every poll for that long"
             ),

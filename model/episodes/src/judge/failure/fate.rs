@@ -86,6 +86,11 @@ impl Compared<'_> {
         matches!(values, (Form::Words(old), Form::Words(new)) if old.len() == 1 && new.len() == 1)
     }
 
+    /// Returns whether other words have replaced those of the claim. They may be a final state, or only a message.
+    fn is_reworded(&self) -> bool {
+        self.column.is_claimed && matches!(self.column.last, Form::Words(_))
+    }
+
     /// Returns whether the column sets the job aside with a time that no run reaches.
     fn is_postponed(&self) -> bool {
         let Column {
@@ -140,13 +145,18 @@ impl<'a> Comparison<'a> {
 
     /// Returns the fate of a row in which the failure has left a value of its own.
     fn weigh_news(&self) -> Fate {
+        let lost = if self.any_news(Compared::is_reworded) {
+            Fate::Unclear
+        } else {
+            Fate::Lost
+        };
         if self.any(Compared::awaits_final_state) {
-            return Fate::Lost;
+            return lost;
         }
         let lost_unless_postponed = if self.any_news(|it| it.column.last == Form::LargeNumber) {
             Fate::Unclear
         } else {
-            Fate::Lost
+            lost
         };
         if self.any(Compared::has_running_state) {
             return if self.any_news(Compared::is_final_state) {

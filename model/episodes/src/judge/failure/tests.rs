@@ -235,6 +235,15 @@ fn a_job_that_keeps_its_running_state_is_lost() {
 }
 
 #[test]
+fn new_words_in_a_column_of_the_claim_may_end_a_job_that_keeps_its_running_state() {
+    for success in ["job -", "job state=done"] {
+        queue("job state=running error=attempt_started", success)
+            .gives("unknown", &["job error=gave_up", "job error=failed"])
+            .gives("lost", &["", "job owner=gave_up"]);
+    }
+}
+
+#[test]
 fn a_large_number_sets_a_job_aside_only_in_place_of_a_time() {
     queue(STATUS, "job -")
         .gives("unknown", &["job error=7300000000000000001"])
