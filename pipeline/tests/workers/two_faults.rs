@@ -66,7 +66,7 @@ fn a_recovery_from_two_faults_that_the_reserve_cannot_follow_leaves_the_row_unkn
         AND created < now() - interval '20 hours' AND id NOT IN (SELECT job FROM lease)";
     reaping_queue(false, &[RESCUE], 1.0)
         .run()
-        .assert_inconclusive("a job was handled after more than");
+        .assert_inconclusive("a job that had met two faults was handled after more than");
 }
 
 /// Returns the check of workers that take over an expired job only once. If they `release` it in a second write,

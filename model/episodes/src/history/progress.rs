@@ -233,6 +233,12 @@ impl JobProgress {
         self.unfinished().filter_map(|(_, job)| job.holder)
     }
 
+    /// Returns whether `worker` has claimed a job that is not acknowledged, and has neither ended nor met a fault since.
+    pub(super) fn is_holding(&self, worker: usize) -> bool {
+        let mut jobs = self.jobs.values();
+        jobs.any(|job| job.holder == Some(worker) && !job.is_acknowledged)
+    }
+
     /// Returns whether a job is unfinished, and the rows of all such jobs have been deleted without a possible copy.
     pub(crate) fn are_unfinished_jobs_deleted(&self) -> bool {
         let may_exist = |job: u32| self.rows.has_row(job) || self.rows.may_have_copy(job);

@@ -9,7 +9,7 @@ use rowlock_model::{ErrorClass, Property};
 use super::doubts::Doubts;
 use super::horizon::{Horizon, is_skip};
 use super::progress::{JobProgress, JobState};
-use super::record::{Ending, Entry, EventRole, LostJob, Position, Postponement, Record};
+use super::record::{Ending, Entry, EventRole, LostJob, Position, Postponement, Record, Writer};
 use super::submission::Submission;
 use crate::plan::{Action, Fault, Plan, Trigger};
 use crate::roster::Roster;
@@ -39,6 +39,10 @@ pub(crate) struct InjectedFault {
     pub(crate) last_event: Option<i64>,
     /// Whether the process that the fault has struck is still running.
     pub(crate) has_survivor: bool,
+    /// Whether that process had claimed a job, and had not acknowledged it yet.
+    pub(crate) has_met_job: bool,
+    /// Whether that process has committed a change since.
+    pub(crate) has_reaction: bool,
 }
 
 impl InjectedFault {
@@ -285,6 +289,7 @@ impl Summary {
 
     pub(super) fn observe(&mut self, entry: &Entry) {
         let now = entry.micros;
+        let has_met_job = matches!(entry.record, Record::FaultBegan { worker, .. } if self.progress.is_holding(worker));
         self.progress.observe(entry);
         match &entry.record {
             Record::Restored(number) => (self.number, self.since) = (*number, now),
@@ -338,6 +343,8 @@ impl Summary {
                 until: None,
                 last_event: None,
                 has_survivor: true,
+                has_met_job,
+                has_reaction: false,
             }),
             Record::FaultEnded(at) => self.faults[*at].until = Some(now),
             Record::HandlerFailed { worker, line } => {
@@ -381,6 +388,14 @@ impl Summary {
             } if self.is_loss(error.class) => {
                 self.doubts
                     .note_loss(*worker, connection.as_slice(), self.jobs);
+            }
+            Record::Changed {
+                writer: Writer::Worker(worker) | Writer::Stopping(worker),
+                ..
+            } => {
+                for injected in &mut self.faults {
+                    injected.has_reaction |= injected.has_survivor && injected.worker == *worker;
+                }
             }
             Record::Committed { .. } => {
                 self.commits.insert(entry.steps - 1);

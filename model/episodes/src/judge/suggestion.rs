@@ -31,6 +31,8 @@ pub(crate) struct Subject {
     is_brief: bool,
     /// Whether another fault has preceded it in the same episode.
     is_second: bool,
+    /// Whether its worker has committed a change since, which may be in other rows than those of the job.
+    has_reaction: bool,
     /// Whether a running worker may remember the fault. Otherwise only the database shows it.
     pub(super) is_remembered: bool,
     pub(super) state: JobState,
@@ -45,11 +47,17 @@ impl Subject {
             kind: fault.map(|it| it.fault.kind()),
             is_brief: fault.is_some_and(is_brief),
             is_second: fault.is_some_and(|it| summary.faults_of(it.episode).count() > 1),
+            has_reaction: fault.is_some_and(|it| it.has_reaction),
             is_remembered: state.has_live_owner
                 || fault.is_some_and(|it| it.has_survivor)
                 || doubts.any(|doubt| !doubt.suggests_standby()),
             state,
         }
+    }
+
+    /// Returns whether the fault has left nothing but the state of the job, so that its kind does not matter.
+    pub(super) fn is_traceless(&self) -> bool {
+        !(self.is_remembered || self.is_second || self.has_reaction)
     }
 }
 
@@ -75,6 +83,7 @@ impl Suggestion {
             kind,
             is_brief: false,
             is_second: false,
+            has_reaction: false,
             is_remembered: true,
             state: JobState::default(),
         };
@@ -85,6 +94,11 @@ impl Suggestion {
             elapsed: 0,
             excerpt: Excerpt::of_plan(plan),
         }
+    }
+
+    /// Returns whether the waits have followed two faults in one episode.
+    pub(crate) fn has_two_faults(&self) -> bool {
+        self.subjects.iter().all(|(it, _)| it.is_second)
     }
 
     /// Returns whether a worker may remember the fault that has preceded one of the waits.

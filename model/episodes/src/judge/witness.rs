@@ -26,6 +26,8 @@ pub(crate) struct Excerpt {
     episodes: Vec<(Plan, i64)>,
     /// The number of faults that have struck in them.
     pub(super) faults: usize,
+    /// Whether the last of those faults has struck a worker that held a job.
+    has_met_job: bool,
     /// The episodes of the run that precede the first of them.
     earlier: Vec<(Plan, i64)>,
 }
@@ -38,12 +40,18 @@ impl Excerpt {
         now: i64,
     ) -> Excerpt {
         let episodes = BTreeSet::from_iter(episodes);
-        let faults = || summary.faults.iter();
+        let own = || {
+            summary
+                .faults
+                .iter()
+                .filter(|it| episodes.contains(&it.episode))
+        };
         let episode = |at: &usize| {
             let mut plan = summary.plans[*at].clone();
             // An ordinary episode may have ended its outage early.
-            let outage =
-                faults().find(|it| it.episode == *at && it.fault.kind() == FaultKind::Outage);
+            let outage = summary
+                .faults_of(*at)
+                .find(|it| it.fault.kind() == FaultKind::Outage);
             for rule in &mut plan.rules {
                 if let (Action::Inject(fault), Some(outage)) = (&mut rule.action, outage)
                     && *fault == outage.fault
@@ -60,15 +68,18 @@ impl Excerpt {
             earlier: Vec::from_iter(
                 (0..episodes.first().map_or(0, |at| *at)).map(|at| episode(&at)),
             ),
-            faults: faults().filter(|it| episodes.contains(&it.episode)).count(),
+            faults: own().count(),
+            has_met_job: own().next_back().is_some_and(|it| it.has_met_job),
         }
     }
 
-    /// Returns whether the last episodes of the run with this `summary` have had all faults of the excerpt.
+    /// Returns whether the last episodes of the run with this `summary` have had all faults of the excerpt. A fault at a
+    /// place such as a heartbeat can strike an idle worker, and then stands for none that has interrupted a job.
     pub(crate) fn has_struck_in(&self, summary: &Summary) -> bool {
         let first = summary.plans.len().saturating_sub(self.episodes.len());
         let struck = summary.faults.iter().filter(|it| it.episode >= first);
-        struck.count() >= self.faults
+        let has_met_job = summary.faults.last().is_some_and(|it| it.has_met_job);
+        struck.count() >= self.faults && (has_met_job || !self.has_met_job)
     }
 
     /// Returns the excerpt with one episode that has a fault.
@@ -76,6 +87,7 @@ impl Excerpt {
         Excerpt {
             episodes: vec![(plan, 0)],
             faults: 1,
+            has_met_job: false,
             earlier: Vec::new(),
         }
     }
@@ -102,6 +114,7 @@ impl Excerpt {
         (faults > 0).then(|| Excerpt {
             episodes: [&self.earlier[..], &self.episodes].concat(),
             faults: self.faults + faults,
+            has_met_job: self.has_met_job,
             earlier: Vec::new(),
         })
     }

@@ -8,8 +8,8 @@ use super::suggestion::{Question, Subject, Suggestion};
 use crate::history::JobState;
 use crate::time::HOUR;
 
-/// The number of steps from which the result of a witness also serves the other kinds of faults, if no worker can remember
-/// the fault. Each kind repeats a cheaper one, so that their series can run side by side.
+/// The number of steps from which the result of a witness also serves the other kinds of faults, if its fault is
+/// [traceless](Subject::is_traceless). Each kind repeats a cheaper one, so that their series can run side by side.
 const SHARED_STEPS: u64 = 10_000;
 
 /// The questions that witnesses have answered. All times are in microseconds.
@@ -49,7 +49,7 @@ impl Witnessed {
             match question {
                 Question::Recovery => {
                     let shared = self.shared.recoveries.get(&subject.state);
-                    let longest = known.max(shared.filter(|_| !subject.is_remembered));
+                    let longest = known.max(shared.filter(|_| subject.is_traceless()));
                     longest.is_some_and(|micros| *waited <= micros.saturating_mul(2))
                 }
                 Question::Repetition => {
@@ -77,7 +77,7 @@ impl Witnessed {
                         (Question::Recovery, subject.clone()),
                         *waited,
                     );
-                    if steps >= SHARED_STEPS {
+                    if steps >= SHARED_STEPS && subject.is_traceless() {
                         raise(&mut self.shared.recoveries, state, *waited);
                     }
                 }

@@ -2,7 +2,7 @@
 
 use rowlock_model::Property;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::fault::{ONLY_A_FAULT_REPEATS, Repetition, RowNote};
+use rowlock_model::fault::{FaultKind, ONLY_A_FAULT_REPEATS, Repetition, RowNote};
 use rowlock_model::note::Note;
 use rowlock_model::number::with_separators;
 use rowlock_model::schedule::Choice;
@@ -97,10 +97,7 @@ impl SeriesRun<'_> {
             Ok(()) => self.trials.judge.summary().episode.strike,
             Err(Halt::Unknown(Unknown::Discarded(_))) => Strike::Discarded,
             Err(Halt::Unknown(Unknown::LimitedAttempts)) => {
-                let text = "a job is lost after two interrupted attempts, which Rowlock assumes is intended";
-                Note::coverage(text)
-                    .under_row(row)
-                    .merge_into(&mut self.gaps.notes);
+                self.note_limited_attempts(row);
                 Strike::Impossible
             }
             Err(Halt::Unknown(Unknown::JobInDoubt)) => {
@@ -112,6 +109,14 @@ impl SeriesRun<'_> {
         };
         let reason = (self.progress)(self.trials.judge.tally.steps, self.begun).break_value();
         reason.map_or(Ok(strike), |reason| Err(Halt::Stopped(reason)))
+    }
+
+    pub(super) fn note_limited_attempts(&mut self, row: Option<FaultKind>) {
+        let text =
+            "a job is lost after two interrupted attempts, which Rowlock assumes is intended";
+        Note::coverage(text)
+            .under_row(row)
+            .merge_into(&mut self.gaps.notes);
     }
 
     /// Repeats the current run, whose latest episode has passed, with the other victims of that episode's

@@ -8,7 +8,7 @@ use rowlock_model::work;
 use super::state::{Halt, SeriesRun};
 use super::trials::{Start, Trial};
 use crate::catalog::simpler::with_skips;
-use crate::judge::{Judgment, Question, Suggestion, without_faults};
+use crate::judge::{Judgment, Question, Suggestion, Unknown, without_faults};
 use crate::time::simulated_time;
 
 /// A witness on which a pass depends may use the reserve divided by the first number, and any other by the second. The rest
@@ -50,9 +50,10 @@ impl SeriesRun<'_> {
                 }
             }
         }
-        // A generated run adds nothing to the evidence for a pass, so the row can do without it.
+        // A pass needs neither a generated run nor the place of a second fault, which only late timers may have led to.
         missed.retain(|it| {
             (self.series.is_sweep() || self.series.is_extra())
+                && !it.has_two_faults()
                 && !self.trials.judge.witnessed.covers(it)
         });
         self.trials.judge.suggestions = missed;
@@ -134,6 +135,10 @@ impl SeriesRun<'_> {
                     return Ok(Some(Miss::Unfinished));
                 }
                 judgment => match self.resolve(judgment) {
+                    Err(Halt::Unknown(Unknown::LimitedAttempts)) => {
+                        self.note_limited_attempts(row);
+                        return Ok(None);
+                    }
                     Err(Halt::Unknown(reason)) if !reason.is_unfinished() => continue,
                     result => result?,
                 },
@@ -174,7 +179,12 @@ impl SeriesRun<'_> {
         let wait = simulated_time(suggestion.least_wait(self.trials.judge.horizon()));
         let text = match suggestion.question {
             Question::Recovery => {
-                let result = format!("a job was handled after more than {wait} with late timers");
+                let job = if suggestion.has_two_faults() {
+                    "a job that had met two faults"
+                } else {
+                    "a job"
+                };
+                let result = format!("{job} was handled after more than {wait} with late timers");
                 return self.note_unwitnessed(suggestion.kind, &result);
             }
             Question::Repetition => format!(

@@ -40,7 +40,12 @@ impl Compared<'_> {
 
     /// Returns whether the column still has the value of the claim, which does not survive a success.
     fn is_held(&self) -> bool {
-        self.column.is_claimed && self.column.is_kept && self.is_due
+        self.is_left() && self.is_due
+    }
+
+    /// Returns whether the column still has the value of the claim.
+    fn is_left(&self) -> bool {
+        self.column.is_claimed && self.column.is_kept
     }
 
     fn is_released(&self) -> bool {
@@ -88,7 +93,8 @@ impl Compared<'_> {
 
     /// Returns whether other words have replaced those of the claim. They may be a final state, or only a message.
     fn is_reworded(&self) -> bool {
-        self.column.is_claimed && matches!(self.column.last, Form::Words(_))
+        let values = (&self.column.at_handler, &self.column.last);
+        self.column.is_claimed && matches!(values, (Form::Words(_), Form::Words(_)))
     }
 
     /// Returns whether the column sets the job aside with a time that no run reaches.
@@ -106,12 +112,15 @@ impl Compared<'_> {
             || (self.column.is_claimed && self.column.last == Form::Blank)
     }
 
-    /// Returns whether the new value does more than fill an empty column or raise a counter.
+    /// Returns whether the new value does more than fill an empty column, raise a counter or replace a message.
     fn is_transition(&self) -> bool {
         let column = self.column;
+        let may_be_message = self.is_reworded() && !self.is_switched() && !self.is_state();
         (self.is_due && self.goal.is_some())
             || self.is_postponed()
-            || ((column.is_claimed || column.at_handler != Form::Blank) && !self.is_incremented())
+            || ((column.is_claimed || column.at_handler != Form::Blank)
+                && !self.is_incremented()
+                && !may_be_message)
     }
 }
 
@@ -145,7 +154,10 @@ impl<'a> Comparison<'a> {
 
     /// Returns the fate of a row in which the failure has left a value of its own.
     fn weigh_news(&self) -> Fate {
-        let lost = if self.any_news(Compared::is_reworded) {
+        let may_have_ended = self.any_news(|it| {
+            it.is_final_state() || it.is_reworded() || it.column.last == Form::LargeNumber
+        });
+        let lost = if may_have_ended {
             Fate::Unclear
         } else {
             Fate::Lost
@@ -153,21 +165,19 @@ impl<'a> Comparison<'a> {
         if self.any(Compared::awaits_final_state) {
             return lost;
         }
-        let lost_unless_postponed = if self.any_news(|it| it.column.last == Form::LargeNumber) {
-            Fate::Unclear
-        } else {
-            lost
-        };
         if self.any(Compared::has_running_state) {
-            return if self.any_news(Compared::is_final_state) {
-                Fate::Recorded
-            } else {
-                lost_unless_postponed
-            };
+            let has_ended =
+                self.any_news(|it| it.is_final_state() && (it.is_state() || !it.is_reworded()));
+            return if has_ended { Fate::Recorded } else { lost };
         }
+        // A success may leave the claim in place, and end the job in another column. The failure must then do so too.
+        let is_open = self.any(Compared::is_left)
+            && self.any(|it| it.is_due)
+            && !self.any(|it| it.is_due && it.column.is_new);
+        let is_held = self.any(Compared::is_held);
         // Once a lease has expired, only the new value can keep the job from being claimed again.
-        let is_free = !self.any(Compared::is_held)
-            || self.any(|it| it.is_released() || (it.is_held() && it.column.is_lease));
+        let is_free = !(is_held || is_open)
+            || self.any(|it| it.is_released() || (it.is_left() && it.column.is_lease));
         if is_free || self.any_news(Compared::is_transition) {
             let may_be_running =
                 self.any(Compared::may_have_running_state) && !self.any(Compared::is_state);
@@ -176,12 +186,13 @@ impl<'a> Comparison<'a> {
             } else {
                 Fate::Unclear
             }
-        } else if self.any_news(Compared::is_incremented)
+        } else if !is_held
+            || self.any_news(Compared::is_incremented)
             || self.any(|it| it.is_held() && it.column.at_handler.is_time())
         {
             Fate::Unclear
         } else {
-            lost_unless_postponed
+            lost
         }
     }
 

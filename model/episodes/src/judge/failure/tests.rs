@@ -240,7 +240,26 @@ fn new_words_in_a_column_of_the_claim_may_end_a_job_that_keeps_its_running_state
         queue("job state=running error=attempt_started", success)
             .gives("unknown", &["job error=gave_up", "job error=failed"])
             .gives("lost", &["", "job owner=gave_up"]);
+        queue("job state=running error=claimed", success).gives("unknown", &["job error=failed"]);
+        queue("job state=running error=_", success).gives("lost", &["job error=it_failed"]);
     }
+    queue("job owner=me error=attempt_started", "job -")
+        .gives("unknown", &["job error=will_retry"]);
+    queue("job state=running flag=true", "job -").gives(RECORDED, &["job state=failed"]);
+}
+
+#[test]
+fn a_flag_beside_a_running_state_is_no_certain_loss() {
+    queue(STATUS, "job state=done").gives("unknown", &["job flag=true", "job due=now+604800"]);
+}
+
+#[test]
+fn a_claim_that_a_success_leaves_in_place_may_still_hold_a_failed_job() {
+    let noted = ["job error=boom", "job attempts=1"];
+    queue("job owner=me", "job ended=now")
+        .gives("unknown", &noted)
+        .gives(RECORDED, &["job state=failed", "job owner=null error=boom"]);
+    queue(LEASE, "job ended=now").gives(RECORDED, &noted);
 }
 
 #[test]

@@ -137,6 +137,17 @@ fn the_last_witness_repeats_the_earlier_faults_that_may_lead_to_its_place() {
 }
 
 #[test]
+fn a_witness_whose_fault_strikes_an_idle_worker_stands_for_none_that_has_met_a_job() {
+    let excerpt = recovered(Shutdown, SECOND).suggestion().excerpt;
+    let has_struck = |witness: Script| excerpt.has_struck_in(witness.judge.summary());
+    assert!(has_struck(exact_job().claim().strike(Shutdown)));
+    assert!(!has_struck(exact_job().claim().shut_down_idle(1)));
+    assert!(!has_struck(
+        exact_job().claim().handle(0).delete(0).strike(Shutdown)
+    ));
+}
+
+#[test]
 fn the_later_states_of_a_recovery_need_no_witness_unless_a_worker_remembers_the_fault() {
     let subjects = |kind| {
         let waiting = first_job().claim().suffer(kind).skip();

@@ -64,6 +64,39 @@ fn only_a_costly_recovery_serves_other_faults_and_only_if_no_worker_remembers_th
 }
 
 #[test]
+fn a_recovery_serves_no_job_whose_faults_may_have_changed_other_rows() {
+    let exit = Record::Exited {
+        worker: 0,
+        exit: Exit::Normal,
+        will_restart: true,
+    };
+    let signaled = first_job().claim().strike(Shutdown);
+    let deregistered = signaled.and(Record::Changed {
+        writer: Writer::Stopping(0),
+        changes: vec![RowChange {
+            table: 2,
+            old: Some(Row::from([Value::Int(0)])),
+            new: None,
+        }],
+    });
+    let stopped = deregistered.and(exit).and(Record::FaultEnded(0));
+    let crashed_twice = first_job().claim().suffer(Crash).suffer(Crash);
+    let plain = recovery(Crash, MINUTE);
+    for history in [stopped, crashed_twice] {
+        let other = history
+            .wait(MINUTE, 0)
+            .skip()
+            .handle(1)
+            .delete(1)
+            .settle()
+            .suggestion();
+        assert!(!other.is_remembered());
+        assert!(!after(&plain, COSTLY).covers(&other));
+        assert!(!after(&other, COSTLY).covers(&plain));
+    }
+}
+
+#[test]
 fn an_undecided_suggestion_is_not_asked_again_and_serves_no_other_row() {
     let pairs = [
         (recovery(Crash, MINUTE), recovery(Shutdown, MINUTE)),
