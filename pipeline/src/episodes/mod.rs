@@ -275,10 +275,7 @@ impl<'a> Episodes<'a> {
         if sample.is_some() {
             task.profile.request_transcripts();
         }
-        let mut stage = Stage::series(series, limits.all + series.grace_steps, meter);
-        if series.is_essential() {
-            stage = stage.expecting(self.core_estimate(), meter);
-        }
+        let stage = Stage::series(series, limits.all + series.grace_steps, meter);
         self.listener.stage(stage.clone());
         let second_thread = self.second_thread.get_mut().and_then(Option::as_mut);
         let ahead = second_thread.and_then(|it| it.take(series.number, limits, self.listener));
@@ -355,15 +352,6 @@ impl<'a> Episodes<'a> {
             }
             thread.offer(all.iter().map(|series| self.task(*series, meter)));
         }
-    }
-
-    /// Estimates the steps that the rows without their core points need, from the costs of the others.
-    fn core_estimate(&self) -> u64 {
-        let core = self.finished.iter();
-        let core = Vec::from_iter(core.filter(|it| it.series.extent == Extent::CorePoints));
-        let average = core.iter().map(|it| it.used).sum::<u64>() / core.len().max(1) as u64;
-        let rows = self.case.bounds.faults().len() + 1;
-        average * rows.saturating_sub(core.len()).max(1) as u64
     }
 
     /// Like [`run`](Self::run), for a series that runs without the rest of its check.

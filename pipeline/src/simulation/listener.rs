@@ -1,10 +1,8 @@
 //! What a check of programs tells its caller while it is still running.
 
 use std::fmt;
-use std::time::Instant;
 
 use rowlock_episodes::{Extent, Series};
-use rowlock_model::episodes::rough_duration_text;
 use rowlock_model::fault::FaultKind;
 use rowlock_model::number::with_separators;
 use rowlock_model::work::Budget;
@@ -38,9 +36,8 @@ pub struct Stage {
     earlier: u64,
     /// The number of used steps at which the stage ends at the latest.
     limit: u64,
-    /// If the stage may [extend](Meter::is_extended) the check: when the check began, and an estimate of the
-    /// steps that it will have used when all rows have their core points.
-    extension: Option<(Instant, u64)>,
+    /// Whether the stage may [extend](Meter::is_extended) the check.
+    is_extended: bool,
     /// The activity that follows once `budget` is spent, if that is not the end of this one.
     sequel: Option<&'static str>,
 }
@@ -71,17 +68,8 @@ impl Stage {
         };
         Stage {
             limit: meter.used() + steps,
+            is_extended: meter.is_extended && series.is_essential(),
             ..Stage::new(activity, meter)
-        }
-    }
-
-    /// Adds the estimate that the core points of all rows need `steps` further steps. It is shown once an
-    /// extended check has spent its budget.
-    pub(crate) fn expecting(self, steps: u64, meter: &Meter) -> Stage {
-        let end = meter.core_limit().min(meter.used() + steps);
-        Stage {
-            extension: meter.is_extended.then_some((meter.started, end)),
-            ..self
         }
     }
 
@@ -96,7 +84,7 @@ impl Stage {
             used: vec![gauge.clone()],
             earlier,
             limit: earlier + steps,
-            extension: None,
+            is_extended: false,
             // The explanation runs the programs through the counterexample once more, in order to read their call stacks.
             sequel: Some("explaining the counterexample"),
         }
@@ -110,7 +98,7 @@ impl Stage {
             used: Vec::new(),
             earlier: 0,
             limit: 0,
-            extension: None,
+            is_extended: false,
             sequel: None,
         }
     }
@@ -127,7 +115,7 @@ impl Stage {
             used: vec![meter.gauge.clone(), meter.second_gauge.clone()],
             earlier: 0,
             limit: with_overdraft(meter.budget),
-            extension: None,
+            is_extended: false,
             sequel: None,
         }
     }
@@ -144,32 +132,29 @@ impl fmt::Display for Stage {
             let steps = with_separators(used - self.limit);
             return write!(f, "{sequel} ({steps} steps so far)");
         }
-        match self.budget.steps() {
-            Some(all) if used - self.earlier <= all => write!(
-                f,
-                "{activity} ({} of {} steps left)",
+        let steps = match self.budget.steps() {
+            Some(all) if used - self.earlier <= all => format!(
+                "{} of {} steps left",
                 with_separators(all - (used - self.earlier)),
                 with_separators(all)
             ),
-            Some(_) => match self.extension {
-                Some((started, end)) => {
-                    // A stage that outlasts the estimate is taken to be nine tenths done.
-                    let left = end.saturating_sub(used).max(used / 10);
-                    let millis = started.elapsed().as_millis() as u64 * left / used;
-                    write!(
-                        f,
-                        "{activity} (going on beyond the budget until every row has a result; \
-                         about {} left)",
-                        rough_duration_text(millis.next_multiple_of(1_000))
-                    )
-                }
-                None => write!(
-                    f,
-                    "{activity} (finishing beyond the budget; at most {} steps left)",
-                    with_separators(self.limit.saturating_sub(used))
-                ),
-            },
-            None => write!(f, "{activity} ({} steps so far)", with_separators(used)),
+            Some(_) if self.is_extended => format!(
+                "going on beyond the budget until every row has a result; {} steps so far",
+                with_separators(used)
+            ),
+            Some(_) => format!(
+                "finishing beyond the budget; at most {} steps left",
+                with_separators(self.limit.saturating_sub(used))
+            ),
+            None => format!("{} steps so far", with_separators(used)),
+        };
+        match self.used.iter().map(Gauge::reserve_steps).sum() {
+            0 => write!(f, "{activity} ({steps})"),
+            reserve => write!(
+                f,
+                "{activity} ({steps}; long waits have taken {} more)",
+                with_separators(reserve)
+            ),
         }
     }
 }
@@ -215,11 +200,23 @@ mod tests {
     fn an_extended_check_says_that_it_goes_on() {
         let mut meter = Meter::start(Budget::Steps(2_000));
         meter.is_extended = true;
-        let stage = crashes(Extent::CorePoints, &meter).expecting(6_000, &meter);
-        let text = text_after(3_000, &stage);
-        assert!(
-            text.contains("until every row has a result; about"),
-            "{text}"
+        assert_eq!(
+            text_after(3_000, &crashes(Extent::CorePoints, &meter)),
+            "trying a crash at the claim, the handler and the acknowledgment \
+             (going on beyond the budget until every row has a result; 3,000 steps so far)"
+        );
+    }
+
+    #[test]
+    fn the_steps_of_long_waits_do_not_count_against_the_budget() {
+        let meter = Meter::start(Budget::Steps(2_000));
+        rowlock_model::work::charge(150);
+        rowlock_model::work::draw_on_reserve(true);
+        let text = text_after(9_000, &crashes(Extent::AllPoints, &meter));
+        rowlock_model::work::draw_on_reserve(false);
+        assert_eq!(
+            text,
+            "trying a crash at each place (1,850 of 2,000 steps left; long waits have taken 9,000 more)"
         );
     }
 

@@ -5,7 +5,6 @@
 //! fault at the core points. The long waits with exact timers have a reserve of their own.
 
 use std::cell::RefCell;
-use std::time::Instant;
 
 use rowlock_episodes::RESERVE_FACTOR;
 use rowlock_model::work::{self, Allowance, Budget, StageCost};
@@ -23,7 +22,6 @@ pub(crate) struct Meter {
     pub(crate) budget: Budget,
     /// Whether the check continues beyond its budget until every row of its table has its core points.
     pub(crate) is_extended: bool,
-    pub(crate) started: Instant,
     stages: RefCell<Vec<StageCost>>,
     /// An allowance that never runs out. What is missing from it is what the check has used.
     _all: (Allowance, Attachment),
@@ -39,7 +37,6 @@ impl Meter {
         Meter {
             budget,
             is_extended: false,
-            started: Instant::now(),
             stages: RefCell::default(),
             _all: (Allowance::extra(ENDLESS), gauge.attach()),
             gauge,

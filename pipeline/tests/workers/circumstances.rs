@@ -6,7 +6,9 @@ use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
-use crate::poller::{Idle, Poller, claim, finish, ids, lease, queue, run, sleep};
+use crate::poller::{
+    DELETE, Idle, Poller, claim, finish, ids, lease, queue, report_handled, run, sleep,
+};
 use crate::recovery::exhaust_reserve;
 use crate::witnesses::renewing_by_name;
 
@@ -110,6 +112,42 @@ fn a_rare_release_meets_a_batch_that_has_outlasted_its_lease() {
 #[test]
 fn a_rare_release_repeats_no_job_of_a_batch_that_fits_its_lease() {
     releasing_rarely(110).run().assert_passes("none: once");
+}
+
+/// The worker deletes each job of its batch just before the handler. The release has its own task, so a rival finds a
+/// released job only in its next poll.
+#[test]
+fn a_rare_release_meets_a_batch_whose_jobs_are_deleted_before_their_handlers() {
+    async fn release(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        loop {
+            sleep(&process, 1_501.0).await;
+            run(
+                db,
+                "UPDATE job SET owner = NULL WHERE owner IS NOT NULL AND due < now()",
+            )
+            .await?;
+        }
+    }
+    async fn work(process: Process) -> Outcome {
+        let _releasing = process.spawn(release(process.clone()));
+        let db = &mut Connection::open(&process).await?;
+        let take = claim(
+            "owner = 'worker', due = now() + interval '40 seconds'",
+            "owner IS NULL",
+            5,
+        );
+        loop {
+            for job in ids(db, &take, &[]).await? {
+                db.execute(DELETE, &[&job]).await?;
+                sleep(&process, 21.0).await;
+                report_handled(&process, job);
+            }
+            sleep(&process, 10.0).await;
+        }
+    }
+    let check = queue().workers(work).faults("none").budget(3_000);
+    check.run().assert_fails("none: TWICE");
 }
 
 /// Handles all jobs every ten seconds, without a claim. That is correct only while no other worker does the same.

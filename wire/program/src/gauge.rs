@@ -10,13 +10,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rowlock_model::work;
 
 thread_local! {
-    /// The gauge that counts now, and the value of [`work::done`] when it was last updated.
-    static CURRENT: RefCell<(Gauge, u64)> = RefCell::default();
+    /// The gauge that counts now, and the [`totals`] when it was last updated.
+    static CURRENT: RefCell<(Gauge, [u64; 2])> = RefCell::default();
 }
 
-/// A count of steps that any thread can read. Its clones share the count.
+/// The counts of steps that any thread can read. Its clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Gauge(Arc<AtomicU64>);
+pub struct Gauge(Arc<[AtomicU64; 2]>);
+
+/// Returns the steps of this thread that the budget has paid for, and those from the reserve.
+fn totals() -> [u64; 2] {
+    [work::spent(), work::reserve_spent()]
+}
 
 /// Restores the previous gauge of its thread when it is dropped.
 #[derive(Debug)]
@@ -24,9 +29,14 @@ pub struct Gauge(Arc<AtomicU64>);
 pub struct Attachment(Gauge);
 
 impl Gauge {
-    /// Returns the number of steps that have been [published](publish).
+    /// Returns the number of steps that have been [published](publish), without those from the reserve.
     pub fn steps(&self) -> u64 {
-        self.0.load(Relaxed)
+        self.0[0].load(Relaxed)
+    }
+
+    /// Returns the number of published steps from the reserve.
+    pub fn reserve_steps(&self) -> u64 {
+        self.0[1].load(Relaxed)
     }
 
     /// Counts the steps of this thread on this gauge, and on no other, until the result is dropped.
@@ -43,14 +53,15 @@ impl Drop for Attachment {
 
 fn switch_to(gauge: &Gauge) -> Gauge {
     publish();
-    CURRENT.replace((gauge.clone(), work::done())).0
+    CURRENT.replace((gauge.clone(), totals())).0
 }
 
 /// Brings the gauge of this thread up to date.
 pub fn publish() {
     CURRENT.with_borrow_mut(|(gauge, published)| {
-        gauge.0.fetch_add(work::done() - *published, Relaxed);
-        *published = work::done();
+        for ((count, published), total) in gauge.0.iter().zip(published).zip(totals()) {
+            count.fetch_add(total - std::mem::replace(published, total), Relaxed);
+        }
     });
 }
 

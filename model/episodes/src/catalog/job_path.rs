@@ -37,6 +37,9 @@ pub(crate) struct JobPath {
     pub(crate) places: Vec<Place>,
     /// Whether the claim is stored in a row of the job, as a lease is. Such a claim may expire, unlike a lock.
     pub(crate) has_stored_claim: bool,
+    /// Whether any commit before the handler stores such a claim. The later jobs of a batch may wait under it, even if the
+    /// worker deletes each job just before its handler.
+    pub(crate) has_stored_batch: bool,
     /// The microseconds for which the workers wait between the claim and the acknowledgment, as when the handler sleeps.
     pub(crate) micros: i64,
     /// Whether a worker takes a further job before it has finished the first, if two arrive together.
@@ -100,6 +103,7 @@ impl JobPath {
 
         let mut path = JobPath {
             has_stored_claim: claim.is_some_and(|claim| claim.may_lease_job),
+            has_stored_batch: earlier().any(|visit| visit.may_lease_job),
             micros: claim
                 .filter(|it| it.waits < visits[end].waits)
                 .map_or(0, |it| visits[end].micros - it.micros),

@@ -5,10 +5,12 @@
 //!
 //! 1. Idle workers run for a skipped day, which shows their [`Routine`].
 //! 2. An exact run shows when a batch ends, and when an idle worker next sends each rare statement.
-//! 3. The same run is repeated with a batch that arrives so much later that it ends just after that statement.
+//! 3. The same run is repeated with a batch that arrives so much later that it ends just after that statement. If the
+//!    statement then changes a row, the batch arrives once more a poll later, so that a rival has the time to take that row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::job_path::{CorePoint, JobPath};
 use super::{Catalog, burst};
 use crate::history::{Entry, EventRole, Record};
 use crate::plan::{Place, PlaceKind, Plan, Trigger};
@@ -69,9 +71,16 @@ impl Routine {
         }
     }
 
+    /// Returns whether a rare statement changes a row in `entries`.
+    pub(crate) fn has_rare_write(&self, entries: &[Entry]) -> bool {
+        later_statements(entries)
+            .any(|(_, _, place)| place.kind == PlaceKind::Write && self.rare.contains(&place.site))
+    }
+
     /// Returns by how much the batch in the `entries` of an exact run must arrive later, so that it ends just after a
     /// rare statement. A worker that is busy with the batch may put that statement off, so an idle one must send it.
-    pub(crate) fn arrivals(&self, entries: &[Entry]) -> Vec<i64> {
+    /// If the `path` of a job has no acknowledgment, the batch ends with the last claim, since that settles its job.
+    pub(crate) fn arrivals(&self, entries: &[Entry], path: &JobPath) -> Vec<i64> {
         let handled = Vec::from_iter(entries.iter().filter_map(|entry| match entry.record {
             Record::Event {
                 worker,
@@ -83,6 +92,14 @@ impl Routine {
         let Some(&(end, last_handler)) = handled.last() else {
             return Vec::new();
         };
+        let settles = |place: Place| {
+            path.place_of(CorePoint::Acknowledgment).is_none()
+                && path
+                    .place_of(CorePoint::Claim)
+                    .is_some_and(|it| (it.site, it.kind) == (place.site, place.kind))
+        };
+        let claims = later_statements(entries).filter(|(_, _, place)| settles(*place));
+        let end = claims.last().map_or(end, |(micros, ..)| micros);
         let has_rival = later_statements(entries).any(|(_, worker, _)| worker != last_handler);
         let mut next = BTreeMap::new();
         for (micros, worker, place) in later_statements(entries) {
@@ -165,7 +182,11 @@ mod tests {
         let routine = Routine::of(&history("r.p.pHpxr"), &[b'p'.into()], HOUR);
         assert_eq!(routine.rare, BTreeSet::from(b"rx".map(u64::from)));
         assert_eq!((routine.poll, routine.period), (20 * SECOND, 80 * SECOND));
-        assert_eq!(routine.arrivals(&history(".r!xpHr")), [60 * SECOND]);
-        assert_eq!(routine.arrivals(&history(".rp")), [0; 0]);
+        let arrivals = |steps| routine.arrivals(&history(steps), &JobPath::default());
+        assert_eq!(arrivals(".r!xpHr"), [60 * SECOND]);
+        assert_eq!(arrivals(".rp"), [0; 0]);
+        assert!(
+            routine.has_rare_write(&history(".pR")) && !routine.has_rare_write(&history(".rH"))
+        );
     }
 }

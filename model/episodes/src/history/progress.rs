@@ -233,10 +233,11 @@ impl JobProgress {
         self.unfinished().filter_map(|(_, job)| job.holder)
     }
 
-    /// Returns whether `worker` has claimed a job that is not acknowledged, and has neither ended nor met a fault since.
-    pub(super) fn is_holding(&self, worker: usize) -> bool {
-        let mut jobs = self.jobs.values();
-        jobs.any(|job| job.holder == Some(worker) && !job.is_acknowledged)
+    /// Returns whether `worker` has claimed a job after the `earlier` ones that is not acknowledged, and has neither ended
+    /// nor met a fault since.
+    pub(super) fn is_holding(&self, worker: usize, earlier: u32) -> bool {
+        let mut jobs = self.jobs.range(earlier + 1..);
+        jobs.any(|(_, job)| job.holder == Some(worker) && !job.is_acknowledged)
     }
 
     /// Returns whether a job is unfinished, and the rows of all such jobs have been deleted without a possible copy.

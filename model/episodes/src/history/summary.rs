@@ -39,7 +39,7 @@ pub(crate) struct InjectedFault {
     pub(crate) last_event: Option<i64>,
     /// Whether the process that the fault has struck is still running.
     pub(crate) has_survivor: bool,
-    /// Whether that process had claimed a job, and had not acknowledged it yet.
+    /// Whether that process had claimed a job of the episode, and had not acknowledged it yet.
     pub(crate) has_met_job: bool,
     /// Whether that process has committed a change since.
     pub(crate) has_reaction: bool,
@@ -289,7 +289,13 @@ impl Summary {
 
     pub(super) fn observe(&mut self, entry: &Entry) {
         let now = entry.micros;
-        let has_met_job = matches!(entry.record, Record::FaultBegan { worker, .. } if self.progress.is_holding(worker));
+        // The progress forgets the holder of a job once it has seen a fault.
+        let has_met_job = match entry.record {
+            Record::FaultBegan { worker, .. } => {
+                self.progress.is_holding(worker, self.episode.earlier_jobs)
+            }
+            _ => false,
+        };
         self.progress.observe(entry);
         match &entry.record {
             Record::Restored(number) => (self.number, self.since) = (*number, now),

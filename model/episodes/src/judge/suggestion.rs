@@ -31,7 +31,7 @@ pub(crate) struct Subject {
     is_brief: bool,
     /// Whether another fault has preceded it in the same episode.
     is_second: bool,
-    /// Whether its worker has committed a change since, which may be in other rows than those of the job.
+    /// Whether its worker has ended after a further change, which may be in other rows than those of the job.
     has_reaction: bool,
     /// Whether a running worker may remember the fault. Otherwise only the database shows it.
     pub(super) is_remembered: bool,
@@ -47,7 +47,7 @@ impl Subject {
             kind: fault.map(|it| it.fault.kind()),
             is_brief: fault.is_some_and(is_brief),
             is_second: fault.is_some_and(|it| summary.faults_of(it.episode).count() > 1),
-            has_reaction: fault.is_some_and(|it| it.has_reaction),
+            has_reaction: fault.is_some_and(|it| it.has_reaction && !it.has_survivor),
             is_remembered: state.has_live_owner
                 || fault.is_some_and(|it| it.has_survivor)
                 || doubts.any(|doubt| !doubt.suggests_standby()),

@@ -6,6 +6,7 @@ use super::state::{Halt, SeriesRun};
 use super::trials::{Start, Trial};
 use crate::catalog::backlog::{Backlog, BacklogFacts, gap_note, test_further_backlogs};
 use crate::catalog::generator::Load;
+use crate::catalog::job_path::JobPath;
 use crate::catalog::rare_statements::Routine;
 use crate::judge::{Judgment, Unknown};
 use crate::plan::Plan;
@@ -43,7 +44,7 @@ impl SeriesRun<'_> {
         // A handler takes no longer than the whole first backlog did, but late timers can double that time.
         let settling = SHORT_SETTLING.max(2 * first.micros());
         let path = &habits.path;
-        let claim_may_expire = path.has_stored_claim && path.micros > 0;
+        let claim_may_expire = path.has_stored_batch && path.micros > 0;
         let mut is_complete = true;
         let mut run = |backlog| {
             let facts = self.run_backlog(backlog, settling, are_old)?;
@@ -58,18 +59,18 @@ impl SeriesRun<'_> {
             .get()
             .map_or(1 + usize::from(path.takes_several), |load| load.jobs);
         if is_complete && claim_may_expire && path.micros * jobs as i64 > BRIEF {
-            is_complete = self.test_rare_statements(jobs, 2 * path.micros, &habits.polls)?;
+            is_complete = self.test_rare_statements(jobs, path, &habits.polls)?;
         }
         self.profile.has_full_batch.set(is_complete);
         Ok(())
     }
 
-    /// Lets a batch of this many `jobs` end just after each [rare statement](crate::catalog::rare_statements). A rival has
-    /// `settling` microseconds to finish a job that it has taken over. Returns whether all runs could be judged.
+    /// Lets a batch of this many `jobs` end just after each [rare statement](crate::catalog::rare_statements). Returns
+    /// whether all runs could be judged.
     fn test_rare_statements(
         &mut self,
         jobs: usize,
-        settling: i64,
+        path: &JobPath,
         polls: &[u64],
     ) -> Result<bool, Halt> {
         let judgment = self
@@ -90,12 +91,17 @@ impl SeriesRun<'_> {
             return Ok(false);
         }
         let start = Start::SameAs(self.trials.judge.summary().number);
-        for arrival in routine.arrivals(self.trials.judge.history().entries()) {
-            let plan =
-                self.catalog
-                    .timed_batch(jobs, arrival, settling + routine.poll + SHORT_SETTLING);
-            if self.play_backlog(plan, start)?.is_some() {
-                return Ok(false);
+        // A rival needs this long to finish a job that it has taken over.
+        let settling = 2 * path.micros + routine.poll + SHORT_SETTLING;
+        for arrival in routine.arrivals(self.trials.judge.history().entries(), path) {
+            for margin in [0, routine.poll.max(SHORT_SETTLING)] {
+                let plan = self.catalog.timed_batch(jobs, arrival + margin, settling);
+                if self.play_backlog(plan, start)?.is_some() {
+                    return Ok(false);
+                }
+                if !routine.has_rare_write(self.trials.judge.history().entries()) {
+                    break;
+                }
             }
         }
         Ok(true)

@@ -53,7 +53,7 @@ impl SeriesRun<'_> {
         // A pass needs neither a generated run nor the place of a second fault, which only late timers may have led to.
         missed.retain(|it| {
             (self.series.is_sweep() || self.series.is_extra())
-                && !it.has_two_faults()
+                && !(it.question == Question::Recovery && it.has_two_faults())
                 && !self.trials.judge.witnessed.covers(it)
         });
         self.trials.judge.suggestions = missed;
@@ -84,6 +84,7 @@ impl SeriesRun<'_> {
                 .then(|| it.longest_wait());
             (
                 !is_needed(it),
+                it.has_two_faults(),
                 it.question,
                 Reverse(wait),
                 it.excerpt.micros(),

@@ -166,18 +166,20 @@ impl<'a> Comparison<'a> {
             return lost;
         }
         if self.any(Compared::has_running_state) {
+            // That column is the state, so even a single new word in another column of the claim may be only a message.
             let has_ended =
                 self.any_news(|it| it.is_final_state() && (it.is_state() || !it.is_reworded()));
             return if has_ended { Fate::Recorded } else { lost };
         }
         // A success may leave the claim in place, and end the job in another column. The failure must then do so too.
         let is_open = self.any(Compared::is_left)
+            && !self.any(|it| it.is_left() && it.column.is_lease)
             && self.any(|it| it.is_due)
             && !self.any(|it| it.is_due && it.column.is_new);
         let is_held = self.any(Compared::is_held);
         // Once a lease has expired, only the new value can keep the job from being claimed again.
         let is_free = !(is_held || is_open)
-            || self.any(|it| it.is_released() || (it.is_left() && it.column.is_lease));
+            || self.any(|it| it.is_released() || (it.is_held() && it.column.is_lease));
         if is_free || self.any_news(Compared::is_transition) {
             let may_be_running =
                 self.any(Compared::may_have_running_state) && !self.any(Compared::is_state);

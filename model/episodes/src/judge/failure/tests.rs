@@ -260,6 +260,12 @@ fn a_claim_that_a_success_leaves_in_place_may_still_hold_a_failed_job() {
         .gives("unknown", &noted)
         .gives(RECORDED, &["job state=failed", "job owner=null error=boom"]);
     queue(LEASE, "job ended=now").gives(RECORDED, &noted);
+    queue(LEASE, "job owner=null ended=now").gives("lost", &["job error=boom"]);
+}
+
+#[test]
+fn a_state_may_have_a_name_of_several_parts() {
+    queue("job ended=in-progress locked=now", "job -").gives(RECORDED, &["job ended=dead-letter"]);
 }
 
 #[test]

@@ -53,6 +53,9 @@ impl Form {
             (_, [Token::Word(word)]) if epoch(word) > Some(now + 10 * YEAR) => Form::LargeNumber,
             (_, [token]) if let Some(micros) = token.time() => of_time(micros),
             (Value::Int(number), _) => Form::Number(*number),
+            (Value::Text(text), tokens) if is_identifier(text) => {
+                Form::Words(vec![Vec::from_iter(tokens.iter().map(word)).join("_")])
+            }
             (_, tokens) => Form::Words(tokens.iter().map(word).collect()),
         }
     }
@@ -115,6 +118,12 @@ fn epoch(word: &str) -> Option<i64> {
     let mut units = [1, MILLISECOND, SECOND].into_iter();
     let unit = units.find(|unit| count >= EARLIEST_EPOCH * SECOND / unit)?;
     Some(count.saturating_mul(unit))
+}
+
+/// Returns whether `text` is one name, as the state `in_progress` is.
+fn is_identifier(text: &str) -> bool {
+    text.chars()
+        .all(|c| c.is_alphanumeric() || c == '_' || c == '-')
 }
 
 fn is_generated(word: &str) -> bool {

@@ -142,6 +142,8 @@ fn a_witness_whose_fault_strikes_an_idle_worker_stands_for_none_that_has_met_a_j
     let has_struck = |witness: Script| excerpt.has_struck_in(witness.judge.summary());
     assert!(has_struck(exact_job().claim().strike(Shutdown)));
     assert!(!has_struck(exact_job().claim().shut_down_idle(1)));
+    let unacknowledged = exact_job().claim().handle(0).next_job(Vec::new());
+    assert!(!has_struck(unacknowledged.strike(Shutdown)));
     assert!(!has_struck(
         exact_job().claim().handle(0).delete(0).strike(Shutdown)
     ));
