@@ -7,7 +7,7 @@ use rowlock_model::fault::FaultKind;
 
 use super::witness::{Excerpt, OTHER_ORDERS, with_last, with_starts};
 use crate::history::{Ending, InjectedFault, JobState, Summary};
-use crate::plan::{Action, Plan, Trigger};
+use crate::plan::{Action, Place, Plan, Trigger};
 use crate::roster::Roster;
 use crate::time::{BRIEF, HOUR, LOST_AFTER, SETTLING, TAIL};
 
@@ -94,6 +94,16 @@ impl Suggestion {
             elapsed: 0,
             excerpt: Excerpt::of_plan(plan),
         }
+    }
+
+    /// Returns whether this is the recovery from a fault at a place that is not on the `path` of a job. A pass needs no such
+    /// place, and only late timers may have led to it, as they lead to the election of a new leader.
+    pub(crate) fn is_optional(&self, path: &[Place]) -> bool {
+        let fault = self.excerpt.last_fault.as_ref();
+        let place = fault.and_then(|it| it.trigger.place());
+        self.question == Question::Recovery
+            && !path.is_empty()
+            && place.is_some_and(|place| path.iter().all(|it| it.site != place.site))
     }
 
     /// Returns whether the waits have followed two faults in one episode.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rowlock_model::fault::FaultKind;
 
 use super::judgment::Finding;
-use crate::history::Summary;
+use crate::history::{InjectedFault, Summary};
 use crate::plan::{Action, Order, Plan, Trigger};
 use crate::roster::Roster;
 use crate::time::{FINAL_SETTLING, LEAST_LATENESS, SECOND, SHORT_SETTLING};
@@ -26,8 +26,7 @@ pub(crate) struct Excerpt {
     episodes: Vec<(Plan, i64)>,
     /// The number of faults that have struck in them.
     pub(super) faults: usize,
-    /// Whether the last of those faults has struck a worker that held a job.
-    has_met_job: bool,
+    pub(super) last_fault: Option<InjectedFault>,
     /// The episodes of the run that precede the first of them.
     earlier: Vec<(Plan, i64)>,
 }
@@ -69,7 +68,7 @@ impl Excerpt {
                 (0..episodes.first().map_or(0, |at| *at)).map(|at| episode(&at)),
             ),
             faults: own().count(),
-            has_met_job: own().next_back().is_some_and(|it| it.has_met_job),
+            last_fault: own().next_back().cloned(),
         }
     }
 
@@ -78,8 +77,9 @@ impl Excerpt {
     pub(crate) fn has_struck_in(&self, summary: &Summary) -> bool {
         let first = summary.plans.len().saturating_sub(self.episodes.len());
         let struck = summary.faults.iter().filter(|it| it.episode >= first);
-        let has_met_job = summary.faults.last().is_some_and(|it| it.has_met_job);
-        struck.count() >= self.faults && (has_met_job || !self.has_met_job)
+        let has_met_job = |fault: Option<&InjectedFault>| fault.is_some_and(|it| it.has_met_job);
+        struck.count() >= self.faults
+            && (has_met_job(summary.faults.last()) || !has_met_job(self.last_fault.as_ref()))
     }
 
     /// Returns the excerpt with one episode that has a fault.
@@ -87,7 +87,7 @@ impl Excerpt {
         Excerpt {
             episodes: vec![(plan, 0)],
             faults: 1,
-            has_met_job: false,
+            last_fault: None,
             earlier: Vec::new(),
         }
     }
@@ -114,7 +114,7 @@ impl Excerpt {
         (faults > 0).then(|| Excerpt {
             episodes: [&self.earlier[..], &self.episodes].concat(),
             faults: self.faults + faults,
-            has_met_job: self.has_met_job,
+            last_fault: self.last_fault.clone(),
             earlier: Vec::new(),
         })
     }

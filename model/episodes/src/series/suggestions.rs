@@ -17,8 +17,10 @@ const RESERVE_DIVISORS: (u64, u64) = (2, 12);
 
 /// Why no witness has decided a suggestion.
 enum Miss {
-    /// Its fault has not struck.
+    /// Each witness has passed, but without its fault.
     Unreached,
+    /// Some witness could not be judged, and the fault has struck in no other.
+    Unjudged,
     Unfinished,
     /// The job was repeated only in the skipped day of the witness, which is a new suggestion.
     Superseded,
@@ -39,10 +41,12 @@ impl SeriesRun<'_> {
             let miss = self.witness(&self.trials.judge.suggestions[at].clone(), is_needed)?;
             self.keep_repetition()?;
             let suggestion = self.trials.judge.suggestions.remove(at);
-            let witnessed = &mut self.trials.judge.witnessed;
+            let judge = &mut self.trials.judge;
+            let witnessed = &mut judge.witnessed;
             match miss {
                 None => witnessed.add(&suggestion, work::done() - start),
-                Some(Miss::Unreached) => missed.push(suggestion),
+                Some(Miss::Unreached) if suggestion.is_optional(&judge.path) => {}
+                Some(Miss::Unreached | Miss::Unjudged) => missed.push(suggestion),
                 Some(Miss::Superseded) => witnessed.give_up(&suggestion),
                 Some(Miss::Unfinished) => {
                     witnessed.give_up(&suggestion);
@@ -50,10 +54,9 @@ impl SeriesRun<'_> {
                 }
             }
         }
-        // A pass needs neither a generated run nor the place of a second fault, which only late timers may have led to.
+        // A generated run adds nothing to the evidence for a pass, so the row can do without it.
         missed.retain(|it| {
             (self.series.is_sweep() || self.series.is_extra())
-                && !(it.question == Question::Recovery && it.has_two_faults())
                 && !self.trials.judge.witnessed.covers(it)
         });
         self.trials.judge.suggestions = missed;
@@ -113,6 +116,7 @@ impl SeriesRun<'_> {
         } else {
             RESERVE_DIVISORS.1
         };
+        let mut miss = Miss::Unreached;
         for plans in suggestion.witnesses(self.trials.judge.roster(), horizon) {
             let account = self.trials.runner.account.clone();
             self.trials.runner.account.reserve_end =
@@ -140,7 +144,10 @@ impl SeriesRun<'_> {
                         self.note_limited_attempts(row);
                         return Ok(None);
                     }
-                    Err(Halt::Unknown(reason)) if !reason.is_unfinished() => continue,
+                    Err(Halt::Unknown(reason)) if !reason.is_unfinished() => {
+                        miss = Miss::Unjudged;
+                        continue;
+                    }
                     result => result?,
                 },
             }
@@ -155,7 +162,7 @@ impl SeriesRun<'_> {
             }
             return Ok(None);
         }
-        Ok(Some(Miss::Unreached))
+        Ok(Some(miss))
     }
 
     /// Keeps the current run, in which a witness has repeated a job, as the example of its row. A long one is replaced

@@ -150,6 +150,18 @@ fn a_witness_whose_fault_strikes_an_idle_worker_stands_for_none_that_has_met_a_j
 }
 
 #[test]
+fn only_the_recovery_from_a_fault_beside_the_path_of_a_job_is_optional() {
+    let recovery = recovered(Shutdown, SECOND).suggestion();
+    assert!(recovery.is_optional(&[HANDLER]));
+    assert!(!recovery.is_optional(&[CLAIM, HANDLER]) && !recovery.is_optional(&[]));
+    let repeated = unacknowledged(Crash).skip().repeat(1).settle();
+    let faultless = first_job().skip().handle(0).settle();
+    for history in [repeated, faultless] {
+        assert!(!history.suggestion().is_optional(&[HANDLER]));
+    }
+}
+
+#[test]
 fn the_later_states_of_a_recovery_need_no_witness_unless_a_worker_remembers_the_fault() {
     let subjects = |kind| {
         let waiting = first_job().claim().suffer(kind).skip();
