@@ -9,11 +9,16 @@ use crate::poller::{claim, finish, ids, queue, queue_with, report_handled, run, 
 /// Returns the check of workers whose leases are in a table of their own. The reaper deletes an expired lease,
 /// which does not change the job, and then releases the job. If it `is_atomic`, both are one transaction.
 /// Each poll begins with the statements of `maintenance`, and ends with a sleep of `seconds`.
-fn reaping_queue(is_atomic: bool, maintenance: &'static [&'static str], seconds: f64) -> Check {
+fn reaping_queue(
+    is_atomic: bool,
+    lease: &'static str,
+    maintenance: &'static [&'static str],
+    seconds: f64,
+) -> Check {
     let main = move |process: Process| async move {
         let db = &mut Connection::open(&process).await?;
         let take = format!(
-            "WITH taken AS ({}) INSERT INTO lease SELECT id, now() + interval '1 minute' FROM taken RETURNING job",
+            "WITH taken AS ({}) INSERT INTO lease SELECT id, now() + interval '{lease}' FROM taken RETURNING job",
             claim("attempts = 1", "attempts = 0", 1)
         );
         loop {
@@ -50,11 +55,11 @@ fn reaping_queue(is_atomic: bool, maintenance: &'static [&'static str], seconds:
 
 #[test]
 fn a_crash_between_the_two_writes_of_a_reaper_loses_the_job() {
-    reaping_queue(false, &[], 20.0)
+    reaping_queue(false, "1 minute", &[], 20.0)
         .run()
         .assert_fails("none: once; crash: NEVER after two faults")
         .assert_says_if_verbose("and during the recovery");
-    reaping_queue(true, &[], 20.0)
+    reaping_queue(true, "1 minute", &[], 20.0)
         .run()
         .assert_passes("none: once; crash: twice")
         .assert_says("at 4 of 4 places");
@@ -64,9 +69,23 @@ fn a_crash_between_the_two_writes_of_a_reaper_loses_the_job() {
 fn a_recovery_from_two_faults_that_the_reserve_cannot_follow_leaves_the_row_unknown() {
     const RESCUE: &str = "UPDATE job SET attempts = 0 WHERE attempts = 1 \
         AND created < now() - interval '20 hours' AND id NOT IN (SELECT job FROM lease)";
-    reaping_queue(false, &[RESCUE], 1.0)
+    reaping_queue(false, "1 minute", &[RESCUE], 1.0)
         .run()
         .assert_inconclusive("a job that had met two faults was handled after more than");
+}
+
+/// The workers poll every 20 s, so only with late timers do they find a lease that has expired 25 s ago.
+#[test]
+fn a_place_that_only_late_timers_reach_is_not_counted_as_tested() {
+    const EXTENSION: &str = "WITH late AS (UPDATE job SET owner = 'late' WHERE owner IS NULL AND id IN \
+        (SELECT job FROM lease WHERE until < now() - interval '25 seconds') RETURNING id) \
+        UPDATE lease SET until = now() + interval '2 hours' WHERE job IN (SELECT id FROM late)";
+    reaping_queue(true, "2 hours", &[EXTENSION], 20.0)
+        .budget(30_000)
+        .run()
+        .assert_passes("none: once; crash: twice")
+        .assert_says("at 4 of 5 places")
+        .assert_says("faults at only 4 of 5 places");
 }
 
 /// Returns the check of workers that take over an expired job only once. If they `release` it in a second write,

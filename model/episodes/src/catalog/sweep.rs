@@ -505,6 +505,11 @@ impl Sweep {
         }
     }
 
+    /// Takes back the coverage of `places`, whose episodes have turned out to prove nothing.
+    pub(crate) fn withdraw(&mut self, places: impl Iterator<Item = Place>) {
+        self.missed.extend(places);
+    }
+
     /// Records that an episode has taken `steps` steps of the budget.
     pub(crate) fn record_cost(&mut self, steps: u64) {
         self.costs.push(steps);

@@ -40,7 +40,7 @@ pub(crate) use self::failure::{Account, Aftermath, is_retried, is_shared_failure
 pub(crate) use self::judgment::{Control, Finding, Judgment, Stall, Unknown};
 pub(crate) use self::places::Places;
 use self::suggestion::Skips;
-pub(crate) use self::suggestion::{Question, Suggestion};
+pub(crate) use self::suggestion::{Miss, Question, Suggestion};
 pub(crate) use self::tally::Tally;
 pub(crate) use self::witness::Witnesses;
 pub(crate) use self::witnessed::Witnessed;

@@ -73,6 +73,20 @@ pub(crate) struct Suggestion {
     elapsed: i64,
     /// The episodes that lead to the result.
     pub(crate) excerpt: Excerpt,
+    /// Why its own witnesses have not decided it, if they have run. That of another suggestion may still do so.
+    pub(crate) miss: Option<Miss>,
+}
+
+/// Why no witness has decided a suggestion.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Miss {
+    /// Each witness has passed, but without its fault.
+    Unreached,
+    /// Some witness could not be judged, and the fault has struck in no other.
+    Unjudged,
+    Unfinished,
+    /// The job was repeated only in the skipped day of the witness, which is a new suggestion.
+    Superseded,
 }
 
 impl Suggestion {
@@ -93,17 +107,16 @@ impl Suggestion {
             subjects: vec![(subject, plan.fault().map_or(0, |fault| fault.length))],
             elapsed: 0,
             excerpt: Excerpt::of_plan(plan),
+            miss: None,
         }
     }
 
-    /// Returns whether this is the recovery from a fault at a place that is not on the `path` of a job. A pass needs no such
-    /// place, and only late timers may have led to it, as they lead to the election of a new leader.
-    pub(crate) fn is_optional(&self, path: &[Place]) -> bool {
-        let fault = self.excerpt.last_fault.as_ref();
-        let place = fault.and_then(|it| it.trigger.place());
-        self.question == Question::Recovery
-            && !path.is_empty()
-            && place.is_some_and(|place| path.iter().all(|it| it.site != place.site))
+    /// Returns the place of the fault, if this is the recovery from one that has struck beside the `path` of a job. Only late
+    /// timers may have led there, as they lead to the election of a new leader.
+    pub(crate) fn place_beside(&self, path: &[Place]) -> Option<Place> {
+        let place = self.excerpt.last_fault.as_ref()?.trigger.place()?;
+        let is_beside = !path.is_empty() && path.iter().all(|it| it.site != place.site);
+        (self.question == Question::Recovery && is_beside).then_some(place)
     }
 
     /// Returns whether the waits have followed two faults in one episode.
@@ -288,6 +301,7 @@ impl Skips {
             subjects: vec![(subject, waited)],
             elapsed: now - summary.beginnings[episode],
             excerpt: Excerpt::of(summary, episodes, now),
+            miss: None,
         }
     }
 
@@ -311,6 +325,7 @@ impl Skips {
                 subjects,
                 elapsed: 0,
                 excerpt: Excerpt::of(summary, episodes, now),
+                miss: None,
             });
         }
         if summary.has_stopped_workers() {

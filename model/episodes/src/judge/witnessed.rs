@@ -6,6 +6,7 @@ use rowlock_model::fault::FaultKind;
 
 use super::suggestion::{Question, Subject, Suggestion};
 use crate::history::JobState;
+use crate::plan::Place;
 use crate::time::HOUR;
 
 /// The number of steps from which the result of a witness also serves the other kinds of faults, if its fault is
@@ -19,6 +20,8 @@ pub(crate) struct Witnessed {
     answered: BTreeMap<(Question, Subject), i64>,
     /// The rows in which a job is known to be repeated.
     repeating: BTreeSet<FaultKind>,
+    /// The places at which no witness could repeat a fault. A skip may have rescued the job there.
+    unreached: BTreeSet<(FaultKind, Place)>,
     shared: Shared,
 }
 
@@ -98,6 +101,16 @@ impl Witnessed {
         }
     }
 
+    pub(crate) fn add_unreached(&mut self, kind: FaultKind, place: Place) {
+        self.unreached.insert((kind, place));
+    }
+
+    /// Iterates over the places at which only a run with skips has recovered from a fault of this `kind`.
+    pub(crate) fn unreached(&self, kind: FaultKind) -> impl Iterator<Item = Place> {
+        let own = self.unreached.iter().filter(move |(it, _)| *it == kind);
+        own.map(|(_, place)| *place)
+    }
+
     /// Returns whether a job is known to be repeated in the row of this kind of `fault`.
     pub(crate) fn repeats(&self, fault: Option<FaultKind>) -> bool {
         fault.is_some_and(|kind| self.repeating.contains(&kind))
@@ -135,5 +148,6 @@ impl Witnessed {
             self.add_dormant(state, is_exact);
         }
         self.repeating.extend(other.repeating);
+        self.unreached.extend(other.unreached);
     }
 }

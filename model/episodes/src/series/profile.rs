@@ -303,6 +303,14 @@ impl WorkerProfile {
         self.examples.borrow().of_row(row).cloned()
     }
 
+    /// Returns the [coverage](Sweep::coverage) of the sweep of `kind`, if that has begun. A point that the witnesses
+    /// have [not reached](Witnessed::unreached) is not covered.
+    pub(super) fn coverage(&self, kind: FaultKind) -> Option<(u64, u64)> {
+        let mut sweep = self.sweeps.borrow().get(&kind)?.clone();
+        sweep.withdraw(self.witnessed.borrow().unreached(kind));
+        Some(sweep.coverage())
+    }
+
     /// Sets the numbers of points in the rows of `table` that have had episodes. If the check
     /// `needs_core_points`, a row that lacks one becomes [unknown](rowlock_model::fault::FaultRow::is_unknown).
     pub fn add_coverage(&self, table: &mut FaultTable, needs_core_points: bool) {
@@ -314,8 +322,8 @@ impl WorkerProfile {
             .any(|row| row.fault.is_none() && row.violated.is_some());
         for row in table.rows.iter_mut().filter(|row| row.episodes > 0) {
             let sweep = row.fault.and_then(|kind| sweeps.get(&kind));
-            if let Some(sweep) = sweep {
-                (row.points_hit, row.points) = sweep.coverage();
+            if let Some(coverage) = row.fault.and_then(|kind| self.coverage(kind)) {
+                (row.points_hit, row.points) = coverage;
             }
             let text = match (row.fault, sweep.map(Sweep::missing_core_points)) {
                 _ if !needs_core_points => continue,

@@ -194,9 +194,8 @@ impl<'a> SeriesRun<'a> {
 
     /// Returns whether the series is part of a sweep whose faults have struck at all its points.
     pub(crate) fn has_covered_all_points(&self) -> bool {
-        let sweeps = self.profile.sweeps.borrow();
-        let sweep = self.series.fault.and_then(|kind| sweeps.get(&kind));
-        let coverage = sweep.map(|sweep| sweep.coverage());
+        let kind = self.series.fault;
+        let coverage = kind.and_then(|kind| self.profile.coverage(kind));
         self.series.is_sweep() && coverage.is_some_and(|(hit, all)| hit == all)
     }
 

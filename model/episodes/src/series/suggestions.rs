@@ -8,23 +8,12 @@ use rowlock_model::work;
 use super::state::{Halt, SeriesRun};
 use super::trials::{Start, Trial};
 use crate::catalog::simpler::with_skips;
-use crate::judge::{Judgment, Question, Suggestion, Unknown, without_faults};
+use crate::judge::{Judgment, Miss, Question, Suggestion, Unknown, without_faults};
 use crate::time::simulated_time;
 
 /// A witness on which a pass depends may use the reserve divided by the first number, and any other by the second. The rest
 /// is for the witnesses of violations.
 const RESERVE_DIVISORS: (u64, u64) = (2, 12);
-
-/// Why no witness has decided a suggestion.
-enum Miss {
-    /// Each witness has passed, but without its fault.
-    Unreached,
-    /// Some witness could not be judged, and the fault has struck in no other.
-    Unjudged,
-    Unfinished,
-    /// The job was repeated only in the skipped day of the witness, which is a new suggestion.
-    Superseded,
-}
 
 impl SeriesRun<'_> {
     /// Ends the current run, and decides all suggestions for the row of the series. A row that lacks a witness says so.
@@ -34,19 +23,20 @@ impl SeriesRun<'_> {
     pub(super) fn decide_suggestions(&mut self) -> Result<(), Halt> {
         self.test_workers_alone()?;
         self.keep_repetition()?;
-        let mut missed = Vec::new();
         // The skipped day of a witness can add a suggestion. One that is open stays in the list, in case the series halts.
         while let Some((at, is_needed)) = self.next_suggestion() {
             let start = work::done();
             let miss = self.witness(&self.trials.judge.suggestions[at].clone(), is_needed)?;
             self.keep_repetition()?;
-            let suggestion = self.trials.judge.suggestions.remove(at);
+            let mut suggestion = self.trials.judge.suggestions.remove(at);
             let judge = &mut self.trials.judge;
             let witnessed = &mut judge.witnessed;
             match miss {
                 None => witnessed.add(&suggestion, work::done() - start),
-                Some(Miss::Unreached) if suggestion.is_optional(&judge.path) => {}
-                Some(Miss::Unreached | Miss::Unjudged) => missed.push(suggestion),
+                Some(Miss::Unreached | Miss::Unjudged) => {
+                    suggestion.miss = miss;
+                    judge.suggestions.push(suggestion);
+                }
                 Some(Miss::Superseded) => witnessed.give_up(&suggestion),
                 Some(Miss::Unfinished) => {
                     witnessed.give_up(&suggestion);
@@ -54,12 +44,6 @@ impl SeriesRun<'_> {
                 }
             }
         }
-        // A generated run adds nothing to the evidence for a pass, so the row can do without it.
-        missed.retain(|it| {
-            (self.series.is_sweep() || self.series.is_extra())
-                && !self.trials.judge.witnessed.covers(it)
-        });
-        self.trials.judge.suggestions = missed;
         self.note_open_suggestions();
         Ok(())
     }
@@ -68,7 +52,9 @@ impl SeriesRun<'_> {
     /// include a repetition that saves the witness of a recovery.
     fn next_suggestion(&self) -> Option<(usize, bool)> {
         let judge = &self.trials.judge;
-        let is_open = |it: &Suggestion| it.kind == self.series.fault && !judge.witnessed.covers(it);
+        let is_open = |it: &Suggestion| {
+            it.kind == self.series.fault && it.miss.is_none() && !judge.witnessed.covers(it)
+        };
         let open = || {
             judge
                 .suggestions
@@ -96,13 +82,22 @@ impl SeriesRun<'_> {
         Some((at, is_needed(next)))
     }
 
-    /// Gives the row of the series a note for each suggestion that is left.
+    /// Weakens the row of the series for each suggestion that is left.
     pub(crate) fn note_open_suggestions(&mut self) {
+        let series = self.series;
         for suggestion in std::mem::take(&mut self.trials.judge.suggestions) {
-            if suggestion.kind == self.series.fault
-                && !self.trials.judge.witnessed.covers(&suggestion)
-            {
-                self.note_undecided(&suggestion);
+            let judge = &mut self.trials.judge;
+            if suggestion.kind != series.fault || judge.witnessed.covers(&suggestion) {
+                continue;
+            }
+            let place = suggestion.place_beside(&judge.path);
+            match (suggestion.miss, series.fault.zip(place)) {
+                // A pass needs no generated run, so one that cannot be repeated is as good as one that was never drawn.
+                (Some(_), _) if !series.is_sweep() && !series.is_extra() => {}
+                (Some(Miss::Unreached), Some((kind, place))) if series.is_sweep() => {
+                    judge.witnessed.add_unreached(kind, place);
+                }
+                _ => self.note_undecided(&suggestion),
             }
         }
     }

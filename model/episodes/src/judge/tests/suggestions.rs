@@ -150,14 +150,15 @@ fn a_witness_whose_fault_strikes_an_idle_worker_stands_for_none_that_has_met_a_j
 }
 
 #[test]
-fn only_the_recovery_from_a_fault_beside_the_path_of_a_job_is_optional() {
+fn only_the_recovery_from_a_fault_beside_the_path_of_a_job_can_leave_its_place_untested() {
     let recovery = recovered(Shutdown, SECOND).suggestion();
-    assert!(recovery.is_optional(&[HANDLER]));
-    assert!(!recovery.is_optional(&[CLAIM, HANDLER]) && !recovery.is_optional(&[]));
+    assert_eq!(recovery.place_beside(&[HANDLER]), Some(CLAIM));
+    assert_eq!(recovery.place_beside(&[CLAIM, HANDLER]), None);
+    assert_eq!(recovery.place_beside(&[]), None);
     let repeated = unacknowledged(Crash).skip().repeat(1).settle();
     let faultless = first_job().skip().handle(0).settle();
     for history in [repeated, faultless] {
-        assert!(!history.suggestion().is_optional(&[HANDLER]));
+        assert_eq!(history.suggestion().place_beside(&[HANDLER]), None);
     }
 }
 
