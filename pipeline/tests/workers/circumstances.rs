@@ -38,7 +38,14 @@ fn a_kill_loses_nothing_if_a_worker_holds_only_one_job() {
 /// minutes lets that lease expire, and so rescues the job.
 #[test]
 fn a_short_outage_at_the_claim_loses_a_job_that_a_long_one_does_not() {
-    let report = renewing_by_name().sweep(Outage).run();
+    let report = renewing_by_name(0.0).sweep(Outage).run();
+    report.assert_fails("none: once; outage: NEVER");
+}
+
+/// A renewal is then the last change of the job before the end of its handler.
+#[test]
+fn a_short_outage_strikes_the_claim_even_if_a_heartbeat_follows_it() {
+    let report = renewing_by_name(90.0).sweep(Outage).run();
     report.assert_fails("none: once; outage: NEVER");
 }
 

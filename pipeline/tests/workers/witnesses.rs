@@ -60,8 +60,8 @@ fn an_acknowledgment_that_counts_polls_is_in_time_without_a_fault() {
 }
 
 /// Returns the check of a worker that renews the running leases of all jobs with its name, even of those that it has
-/// forgotten after an error. A lease lasts for five minutes, and is renewed every minute.
-pub(crate) fn renewing_by_name() -> Check {
+/// forgotten after an error. A lease lasts for five minutes, and is renewed every minute. The handler takes `seconds`.
+pub(crate) fn renewing_by_name(seconds: f64) -> Check {
     const RENEWAL: &str = "due = now() + interval '5 minutes'";
     async fn renew(process: &Process, name: u64) -> Outcome {
         let db = &mut Connection::open(process).await?;
@@ -71,17 +71,20 @@ pub(crate) fn renewing_by_name() -> Check {
             sleep(process, 60.0).await;
         }
     }
-    async fn work(process: &Process, name: u64) -> Outcome {
+    async fn work(process: &Process, name: u64, seconds: f64) -> Outcome {
         let db = &mut Connection::open(process).await?;
         let take = claim(&format!("owner = $1, {RENEWAL}"), "due <= now()", 1);
         loop {
             match ids(db, &take, &[&name]).await?.pop() {
-                Some(job) => finish(process, db, job).await?,
+                Some(job) => {
+                    sleep(process, seconds).await;
+                    finish(process, db, job).await?;
+                }
                 None => sleep(process, 45.0).await,
             }
         }
     }
-    async fn main(process: Process) -> Outcome {
+    queue().workers(move |process: Process| async move {
         let name = process.random();
         let renewer = process.clone();
         process.spawn(async move {
@@ -89,18 +92,17 @@ pub(crate) fn renewing_by_name() -> Check {
                 sleep(&renewer, 60.0).await;
             }
         });
-        while work(&process, name).await.is_err() {
+        while work(&process, name, seconds).await.is_err() {
             sleep(&process, 45.0).await;
         }
         Ok(())
-    }
-    queue().workers(main)
+    })
 }
 
 /// If a kill prevents the deletion, the handled job stays leased for good. Only a late renewal would repeat it.
 #[test]
 fn a_kill_is_not_blamed_for_a_repetition_that_also_needs_late_timers() {
-    let report = renewing_by_name().sweep(Kill).run();
+    let report = renewing_by_name(0.0).sweep(Kill).run();
     report.assert_passes("none, kill: once");
 }
 

@@ -50,6 +50,8 @@ pub(crate) struct JobPath {
     /// The statement with which the acknowledgment begins after the handler. For example, of
     /// `SELECT finish_job(1)` and `COMMIT`, the second is the core point, but the first already locks the job.
     pub(crate) start_of_acknowledgment: Option<Place>,
+    /// The first commit that changes the job, if it precedes the handler.
+    pub(crate) first_change: Option<Place>,
     /// The commits before the handler that change the job after an earlier commit has, such as one that marks
     /// a claimed job as started.
     pub(crate) further_changes: BTreeSet<Place>,
@@ -135,6 +137,7 @@ impl JobPath {
             })
         });
         if let Some(first) = visits[..at].iter().position(|visit| visit.changes_job) {
+            path.first_change = Some(visits[first].place);
             let changes = visits[first..at].iter().filter(|visit| visit.changes_job);
             path.further_changes
                 .extend(changes.map(|visit| visit.place));
@@ -156,6 +159,12 @@ impl JobPath {
     pub(crate) fn place_of(&self, point: CorePoint) -> Option<Place> {
         let (_, place) = self.core.iter().find(|(other, _)| *other == point)?;
         Some(*place)
+    }
+
+    /// Returns whether a commit at `place` changes the job before its handler. Any such commit may be the one that really
+    /// claims it, since the rows do not tell a claim from its renewal by a heartbeat.
+    pub(crate) fn may_claim(&self, place: Place) -> bool {
+        self.first_change == Some(place) || self.further_changes.contains(&place)
     }
 
     pub(crate) fn is_core(&self, place: Place) -> bool {

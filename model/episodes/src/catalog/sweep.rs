@@ -316,8 +316,9 @@ impl Sweep {
         }
     }
 
-    /// Gives each lasting fault at a core point a [brief](BRIEF) twin. A long fault lets every lease expire, which can
-    /// rescue a job that a brief one leaves stuck. The path must have been [set](Self::follow).
+    /// Gives each lasting fault at a core point or a [possible claim](JobPath::may_claim) a [brief](BRIEF) twin. A long
+    /// fault lets every lease expire, which can rescue a job that a brief one leaves stuck. The path must have been
+    /// [set](Self::follow).
     pub(crate) fn add_brief_faults(&mut self) {
         let long = self
             .remaining
@@ -327,7 +328,7 @@ impl Sweep {
             aimed
                 .trigger
                 .place()
-                .is_some_and(|place| self.path.is_core(place))
+                .is_some_and(|place| self.path.is_core(place) || self.path.may_claim(place))
         });
         let brief = Vec::from_iter(long.filter_map(|aimed| {
             let injection = match aimed.fault.injection {
