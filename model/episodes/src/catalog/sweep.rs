@@ -286,8 +286,8 @@ impl Sweep {
     /// Plans the faults of `kind` that only the `path` of a job suggests. An outage lasts for at most `longest`
     /// microseconds.
     ///
-    /// An outage keeps each [further change](JobPath::further_changes) of the job from the server. A pause or a
-    /// crash strikes a [periodic write](JobPath::periodic_writes) once more, just before the job stops waiting.
+    /// An outage keeps each [further change](JobPath::further_changes) of the job from the server. A fault that stops
+    /// a worker strikes a [periodic write](JobPath::periodic_writes) once more, just before the job stops waiting.
     pub(crate) fn add_faults_on_path(&mut self, kind: FaultKind, path: &JobPath, longest: i64) {
         let outage = Fault::new(
             Injection::Outage(OutageForm::RESTART),
@@ -306,7 +306,10 @@ impl Sweep {
                 moment: aimed.trigger.moment()?,
                 passes: path.periodic_writes.get(&place)? - 1,
             };
-            let stops_worker = matches!(aimed.fault.injection, Injection::Pause | Injection::Crash);
+            let stops_worker = matches!(
+                aimed.fault.injection,
+                Injection::Pause | Injection::Crash | Injection::Shutdown
+            );
             stops_worker.then_some(AimedFault { trigger, ..*aimed })
         }));
         self.remaining.extend(outages);

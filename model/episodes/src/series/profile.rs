@@ -303,29 +303,28 @@ impl WorkerProfile {
         self.examples.borrow().of_row(row).cloned()
     }
 
-    /// Returns the [coverage](Sweep::coverage) of the sweep of `kind`, if that has begun. A point that the witnesses
-    /// have [not reached](Witnessed::unreached) is not covered.
-    pub(super) fn coverage(&self, kind: FaultKind) -> Option<(u64, u64)> {
+    /// Returns the sweep of `kind`, if that has begun. The points that the witnesses have [not
+    /// reached](Witnessed::unreached) are not covered in it.
+    pub(super) fn witnessed_sweep(&self, kind: FaultKind) -> Option<Sweep> {
         let mut sweep = self.sweeps.borrow().get(&kind)?.clone();
         sweep.withdraw(self.witnessed.borrow().unreached(kind));
-        Some(sweep.coverage())
+        Some(sweep)
     }
 
     /// Sets the numbers of points in the rows of `table` that have had episodes. If the check
     /// `needs_core_points`, a row that lacks one becomes [unknown](rowlock_model::fault::FaultRow::is_unknown).
     pub fn add_coverage(&self, table: &mut FaultTable, needs_core_points: bool) {
-        let sweeps = self.sweeps.borrow();
         let has_path = self.habits.get().is_some_and(|it| !it.path.core.is_empty());
         let is_violated = table
             .rows
             .iter()
             .any(|row| row.fault.is_none() && row.violated.is_some());
         for row in table.rows.iter_mut().filter(|row| row.episodes > 0) {
-            let sweep = row.fault.and_then(|kind| sweeps.get(&kind));
-            if let Some(coverage) = row.fault.and_then(|kind| self.coverage(kind)) {
-                (row.points_hit, row.points) = coverage;
+            let sweep = row.fault.and_then(|kind| self.witnessed_sweep(kind));
+            if let Some(sweep) = &sweep {
+                (row.points_hit, row.points) = sweep.coverage();
             }
-            let text = match (row.fault, sweep.map(Sweep::missing_core_points)) {
+            let text = match (row.fault, sweep.as_ref().map(Sweep::missing_core_points)) {
                 _ if !needs_core_points => continue,
                 _ if !has_path => "no job was followed from its claim to its end".to_owned(),
                 (None, _) if !self.has_competition() => {

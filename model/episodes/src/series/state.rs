@@ -195,7 +195,7 @@ impl<'a> SeriesRun<'a> {
     /// Returns whether the series is part of a sweep whose faults have struck at all its points.
     pub(crate) fn has_covered_all_points(&self) -> bool {
         let kind = self.series.fault;
-        let coverage = kind.and_then(|kind| self.profile.coverage(kind));
+        let coverage = kind.and_then(|kind| Some(self.profile.witnessed_sweep(kind)?.coverage()));
         self.series.is_sweep() && coverage.is_some_and(|(hit, all)| hit == all)
     }
 

@@ -299,7 +299,7 @@ mod designs {
 
 /// The tests of busy workers sweep only one kind of fault, because a whole check takes ten seconds.
 mod bugs {
-    use rowlock_model::fault::FaultKind::{Crash, Delay, Drop, Outage};
+    use rowlock_model::fault::FaultKind::{Crash, Delay, Drop, Outage, Shutdown};
 
     use super::*;
 
@@ -410,6 +410,13 @@ mod bugs {
         let check = CRON.with(Bug::SchedulerLooksBackOneTick);
         let report = check.sweep(Crash).budget(4_000).run();
         report.assert_fails("none: once; crash: NEVER");
+    }
+
+    #[test]
+    fn scheduler_looks_back_one_tick_after_a_shutdown() {
+        let check = CRON.with(Bug::SchedulerLooksBackOneTick);
+        let report = check.sweep(Shutdown).budget(4_000).run();
+        report.assert_fails("none: once; shutdown: NEVER");
     }
 
     /// A request is merged into a job that is already running, and is deleted with it.
