@@ -15,7 +15,7 @@ use rowlock_model::work::Budget;
 
 use super::Catalog;
 use super::job_path::{CorePoint, JobPath};
-use crate::plan::{Injection, Moment, Order, OutageForm, Victim};
+use crate::plan::{Injection, Moment, Order, OutageForm, Trigger, Victim};
 
 /// The greatest number of episodes in a run. The workers then start from the setup again, which keeps
 /// counterexamples short.
@@ -45,7 +45,7 @@ pub(crate) enum Burst {
 pub(crate) enum Start {
     /// All start at once, on an empty queue. Workers that are still running from such a start serve as well.
     Together,
-    /// One [starts late](Catalog::late_worker), while another handles a job.
+    /// One [starts late](Catalog::late_workers), while another handles a job.
     OneLate,
     /// All start at once, on a [backlog](super::backlog) of old jobs.
     OnBacklog,
@@ -114,11 +114,11 @@ impl GeneratedRun {
 }
 
 /// Returns the ways in which a fault of `kind` strikes a worker at the first job of a batch, when the most jobs
-/// are waiting in its memory. Each of them gets an episode.
-pub(crate) fn batch_strikes(kind: FaultKind) -> &'static [(Injection, CorePoint, Moment)] {
+/// are waiting in its memory. Each of them gets an episode. The claims of `path` stand in for a point that it lacks.
+pub(crate) fn batch_strikes(kind: FaultKind, path: &JobPath) -> Vec<(Injection, Trigger)> {
     use CorePoint::{Acknowledgment, Claim, Handler};
     use Moment::{After, Before, NextWait};
-    match kind {
+    let ways: &[(Injection, CorePoint, Moment)] = match kind {
         FaultKind::Delay => &[(Injection::Pause, Handler, After)],
         // The acknowledgment of one job may wrongly complete others, whose handlers have not yet started.
         FaultKind::Crash => &[
@@ -130,7 +130,13 @@ pub(crate) fn batch_strikes(kind: FaultKind) -> &'static [(Injection, CorePoint,
         FaultKind::Outage => &[(Injection::Outage(OutageForm::RESTART), Claim, NextWait)],
         FaultKind::Shutdown => &[(Injection::Shutdown, Claim, NextWait)],
         FaultKind::Error => &[],
-    }
+    };
+    let strikes = ways.iter().flat_map(|&(injection, point, moment)| {
+        let point = path.place_of(point).map_or(Claim, |_| point);
+        let places = path.places_of(point);
+        places.map(move |place| (injection, Trigger::at(place, moment)))
+    });
+    strikes.collect()
 }
 
 /// A number of jobs that keeps the workers fully busy: one batch, or one job for each of their handlers.
@@ -181,6 +187,8 @@ pub(crate) struct Choices {
     has_contract: bool,
     /// The number of episodes in which overlapping commits meet each poll once.
     polls: u32,
+    /// The number of [strikes at a batch](batch_strikes).
+    strikes: u32,
     /// The number of steps of the budget that the series has.
     steps: u64,
 }
@@ -288,14 +296,13 @@ impl Generator {
         let plain = choices.plain;
         let with_burst = |burst| Parameters { burst, ..plain };
         let mut runs = Vec::new();
-        if let Some(kind) = plain.fault {
+        if plain.fault.is_some() {
             let overlap = Parameters {
                 has_overlap: true,
                 ..plain
             };
             runs.push(choices.aimed_run(overlap, choices.polls));
-            let strikes = batch_strikes(kind).len() as u32;
-            runs.push(choices.aimed_run(with_burst(Burst::Full), strikes));
+            runs.push(choices.aimed_run(with_burst(Burst::Full), choices.strikes));
         } else {
             let steps = FIRST_RUN_STEPS.min(choices.steps / 2);
             if plain.has_extra_worker {
@@ -346,7 +353,11 @@ impl Catalog {
         bursts.extend(is_affordable.then_some(Burst::Full));
         bursts.extend((workload.affordable_jobs(steps / 2) >= MANY_JOBS.0).then_some(Burst::Many));
         let mut starts = vec![Start::Together];
-        starts.extend(self.late_worker(&workload.path).map(|_| Start::OneLate));
+        starts.extend(
+            self.late_workers(&workload.path)
+                .first()
+                .map(|_| Start::OneLate),
+        );
         starts.extend(workload.accepts_old_jobs.then_some(Start::OnBacklog));
         Choices {
             plain: Parameters {
@@ -362,6 +373,7 @@ impl Catalog {
             can_overlap: self.roster.can_commit_late && fault == Some(FaultKind::Delay),
             has_contract: self.roster.has_contract,
             polls: workload.polls.len().max(1) as u32,
+            strikes: fault.map_or(0, |kind| batch_strikes(kind, &workload.path).len() as u32),
             steps,
         }
     }
@@ -392,6 +404,7 @@ mod tests {
     use rowlock_model::verdict::Bounds;
 
     use super::*;
+    use crate::plan::{Place, PlaceKind};
     use crate::roster::Roster;
     use rowlock_testbed::sampler::Sampler;
 
@@ -403,9 +416,22 @@ mod tests {
         )
     }
 
-    /// Returns the choices of a series with `steps` steps, for workers whose batch takes 600 steps.
+    /// Returns the choices of a series with `steps` steps, for workers whose batch takes 600 steps. A heartbeat
+    /// follows their claim.
     fn choices(fault: FaultKind, steps: u64) -> Choices {
+        use CorePoint::{Acknowledgment, Claim, Handler};
+        let place = |site| Place {
+            program: 0,
+            site,
+            previous: None,
+            kind: PlaceKind::Write,
+        };
+        let core = [Claim, Claim, Handler, Acknowledgment].into_iter();
         let workload = Workload {
+            path: JobPath {
+                core: core.zip((0..).map(place)).collect(),
+                ..JobPath::default()
+            },
             job_steps: 20,
             accepts_old_jobs: true,
             load: Some(Load {
@@ -454,6 +480,12 @@ mod tests {
         let run = Generator::default().first_runs(&choices(FaultKind::Crash, 1_000))[0];
         assert!(!run.has_met_fault(1) && run.has_met_fault(2));
         assert!(GeneratedRun::with_random_faults(FaultKind::Crash).has_met_fault(1));
+    }
+
+    #[test]
+    fn a_shutdown_strikes_a_full_batch_after_each_possible_claim() {
+        let run = Generator::default().first_runs(&choices(FaultKind::Shutdown, 1_000))[0];
+        assert!(!run.has_met_fault(1) && run.has_met_fault(2));
     }
 
     #[test]

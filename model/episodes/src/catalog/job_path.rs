@@ -31,16 +31,18 @@ impl CorePoint {
 /// The places that the workers reach for one job.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JobPath {
-    /// The core points in their order. A worker can lack one, as when it deletes a job in its claim.
+    /// The core points in their order. A worker can lack one, as when it deletes a job in its claim, and it can have
+    /// [several claims](Self::claims).
     pub(crate) core: Vec<(CorePoint, Place)>,
     /// The distinct writes and events from the arrival of the job until its acknowledgment.
     pub(crate) places: Vec<Place>,
-    /// Whether the claim is stored in a row of the job, as a lease is. Such a claim may expire, unlike a lock.
+    /// Whether the last claim is stored in a row of the job, as a lease is. Such a claim may expire, unlike a lock.
     pub(crate) has_stored_claim: bool,
     /// Whether any commit before the handler stores such a claim. The later jobs of a batch may wait under it, even if the
     /// worker deletes each job just before its handler.
     pub(crate) has_stored_batch: bool,
-    /// The microseconds for which the workers wait between the claim and the acknowledgment, as when the handler sleeps.
+    /// The microseconds for which the handler's worker waits between its first claim and the acknowledgment, as when the
+    /// handler sleeps.
     pub(crate) micros: i64,
     /// Whether a worker takes a further job before it has finished the first, if two arrive together.
     pub(crate) takes_several: bool,
@@ -50,11 +52,6 @@ pub(crate) struct JobPath {
     /// The statement with which the acknowledgment begins after the handler. For example, of
     /// `SELECT finish_job(1)` and `COMMIT`, the second is the core point, but the first already locks the job.
     pub(crate) start_of_acknowledgment: Option<Place>,
-    /// The first commit that changes the job, if it precedes the handler.
-    pub(crate) first_change: Option<Place>,
-    /// The commits before the handler that change the job after an earlier commit has, such as one that marks
-    /// a claimed job as started.
-    pub(crate) further_changes: BTreeSet<Place>,
     /// The writes that the workers keep repeating while the job waits for its first change, such as the renewal
     /// of a leader's lease while a scheduled job is not due. Each has the number of its occurrences.
     pub(crate) periodic_writes: BTreeMap<Place, usize>,
@@ -78,7 +75,7 @@ impl JobPath {
     /// Reads the path of a job from the `entries` of a history without faults, which begin before the arrival
     /// of that job. It must be the only unfinished job until it is handled. The path is empty if it never is.
     ///
-    /// The claim is the last commit before the handler that changes a row of the job, and the acknowledgment
+    /// Each commit before the handler that changes a row of the job is a claim, and the acknowledgment
     /// is the first such commit after it. A queue may leave those rows alone, as an outbox with a cursor
     /// does. The neighboring writes of the handler's worker then take their places, or a query that locks
     /// the job.
@@ -91,10 +88,11 @@ impl JobPath {
         let is_own =
             |visit: &Visit, kind| visit.worker == handler.worker && visit.place.kind == kind;
         let earlier = || visits[..at].iter().rev();
-        let claim = earlier()
-            .find(|visit| visit.changes_job)
-            .or_else(|| earlier().find(|visit| is_own(visit, PlaceKind::Write)))
-            .or_else(|| earlier().find(|visit| is_own(visit, PlaceKind::Read)));
+        let mut claims = Vec::from_iter(visits[..at].iter().filter(|visit| visit.changes_job));
+        if claims.is_empty() {
+            let write = earlier().find(|visit| is_own(visit, PlaceKind::Write));
+            claims.extend(write.or_else(|| earlier().find(|visit| is_own(visit, PlaceKind::Read))));
+        }
         // A write after a wait may be periodic maintenance, in a worker that acknowledges nothing.
         let is_prompt =
             |visit: &Visit| is_own(visit, PlaceKind::Write) && visit.waits == handler.waits;
@@ -103,17 +101,22 @@ impl JobPath {
         let acknowledgment = acknowledgment.or_else(|| later.iter().position(is_prompt));
         let end = at + acknowledgment.unwrap_or(0);
 
+        let own_claim = claims.iter().find(|claim| claim.worker == handler.worker);
         let mut path = JobPath {
-            has_stored_claim: claim.is_some_and(|claim| claim.may_lease_job),
+            has_stored_claim: claims.last().is_some_and(|claim| claim.may_lease_job),
             has_stored_batch: earlier().any(|visit| visit.may_lease_job),
-            micros: claim
+            micros: own_claim
+                .or(claims.last())
                 .filter(|it| it.waits < visits[end].waits)
                 .map_or(0, |it| visits[end].micros - it.micros),
             takes_several: takes_several(entries),
             ..JobPath::default()
         };
-        path.core
-            .extend(claim.map(|claim| (CorePoint::Claim, claim.place)));
+        for claim in claims {
+            if !path.is_core(claim.place) {
+                path.core.push((CorePoint::Claim, claim.place));
+            }
+        }
         path.core.push((CorePoint::Handler, handler.place));
         path.core
             .extend(acknowledgment.map(|offset| (CorePoint::Acknowledgment, later[offset].place)));
@@ -137,11 +140,6 @@ impl JobPath {
             })
         });
         if let Some(first) = visits[..at].iter().position(|visit| visit.changes_job) {
-            path.first_change = Some(visits[first].place);
-            let changes = visits[first..at].iter().filter(|visit| visit.changes_job);
-            path.further_changes
-                .extend(changes.map(|visit| visit.place));
-            path.further_changes.remove(&visits[first].place);
             let last_event = visits.iter().rfind(|it| it.place.kind == PlaceKind::Event);
             let idle = visits
                 .iter()
@@ -155,16 +153,21 @@ impl JobPath {
         path
     }
 
-    /// Returns the place of a core point, if the workers have that point.
-    pub(crate) fn place_of(&self, point: CorePoint) -> Option<Place> {
-        let (_, place) = self.core.iter().find(|(other, _)| *other == point)?;
-        Some(*place)
+    /// Iterates over the places of a core point, in their order.
+    pub(crate) fn places_of(&self, point: CorePoint) -> impl Iterator<Item = Place> {
+        let own = self.core.iter().filter(move |(other, _)| *other == point);
+        own.map(|(_, place)| *place)
     }
 
-    /// Returns whether a commit at `place` changes the job before its handler. Any such commit may be the one that really
-    /// claims it, since the rows do not tell a claim from its renewal by a heartbeat.
-    pub(crate) fn may_claim(&self, place: Place) -> bool {
-        self.first_change == Some(place) || self.further_changes.contains(&place)
+    /// Returns the last place of a core point, if the workers have that point.
+    pub(crate) fn place_of(&self, point: CorePoint) -> Option<Place> {
+        self.places_of(point).last()
+    }
+
+    /// Iterates over the places that may claim the job. The rows do not tell the real claim from an earlier commit that
+    /// makes the job due, or from a later one that marks it as started or renews its lease.
+    pub(crate) fn claims(&self) -> impl Iterator<Item = Place> {
+        self.places_of(CorePoint::Claim)
     }
 
     pub(crate) fn is_core(&self, place: Place) -> bool {
@@ -297,7 +300,7 @@ mod tests {
     use crate::history::RowChange;
 
     /// Returns the path of a worker that takes these steps after a job has arrived. `J` writes the job, `W`
-    /// writes another row, `R` reads, `H` reports the job as handled, and `.` waits. `C` is like `J`, but
+    /// writes another row, `R` reads, `H` reports the job as handled, and `.` waits for a microsecond. `C` is like `J`, but
     /// commits the transaction of the step before it. The site of each step is its position.
     fn follow(steps: &str) -> JobPath {
         let mut versions = (0..).map(|version| Row::from([Value::Int(version)]));
@@ -334,10 +337,14 @@ mod tests {
                 _ => vec![Record::Waited { late: 0 }],
             });
         }
-        let entries = records.into_iter().map(|record| Entry {
-            steps: 0,
-            micros: 0,
-            record,
+        let mut micros = 0;
+        let entries = records.into_iter().map(|record| {
+            micros += i64::from(matches!(record, Record::Waited { .. }));
+            Entry {
+                steps: 0,
+                micros,
+                record,
+            }
         });
         JobPath::of(&Vec::from_iter(entries))
     }
@@ -351,7 +358,14 @@ mod tests {
 
     #[test]
     fn the_core_points_change_the_job_even_if_maintenance_is_nearer_to_the_handler() {
-        assert_eq!(path("JJW.HW.JJW"), (vec![1, 4, 7], 6));
+        assert_eq!(path("JJW.HW.JJW"), (vec![0, 1, 4, 7], 6));
+    }
+
+    #[test]
+    fn a_heartbeat_does_not_take_the_place_of_the_claim() {
+        let path = follow("J..J.HJ");
+        assert_eq!(Vec::from_iter(path.claims().map(|it| it.site)), [0, 3]);
+        assert_eq!(path.micros, 3);
     }
 
     #[test]

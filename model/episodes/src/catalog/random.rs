@@ -192,10 +192,16 @@ impl Catalog {
         plan.rules.extend(later_jobs);
     }
 
-    /// Returns the plan of an episode in which one worker starts only when another has claimed the job, as when a
-    /// deployment adds a worker. Returns `None` if `path` has no claim, or if the program has only one instance.
-    pub(crate) fn late_worker(&self, path: &JobPath) -> Option<Plan> {
-        let claim = path.place_of(CorePoint::Claim)?;
+    /// Returns the plans of the episodes in which one worker starts only when another has claimed the job, as when a
+    /// deployment adds a worker. Each [claim](JobPath::claims) of `path` has one, unless the program has only one instance.
+    pub(crate) fn late_workers(&self, path: &JobPath) -> Vec<Plan> {
+        let plans = path
+            .claims()
+            .filter_map(|claim| self.late_worker(path, claim));
+        plans.collect()
+    }
+
+    fn late_worker(&self, path: &JobPath, claim: Place) -> Option<Plan> {
         let handler = path.place_of(CorePoint::Handler)?;
         let start = Action::Start(vec![self.rival(handler.program)?]);
         let mut plan = self.fixed(1);
@@ -221,10 +227,8 @@ fn fault_at_first_job(
     if kind == FaultKind::Delay && longest == 0 {
         return None;
     }
-    let &(injection, point, moment) = batch_strikes(kind).get(turn)?;
-    let place = path.place_of(point).or(path.place_of(CorePoint::Claim))?;
-    let fault = Fault::new(injection, longest);
-    Some(AimedFault::new(Trigger::at(place, moment), fault))
+    let &(injection, trigger) = batch_strikes(kind, path).get(turn)?;
+    Some(AimedFault::new(trigger, Fault::new(injection, longest)))
 }
 
 /// Draws a fault of `kind` that lasts for at most `longest` microseconds, in an episode with `jobs` jobs.

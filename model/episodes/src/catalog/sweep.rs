@@ -76,8 +76,14 @@ impl Sweep {
     /// If no write precedes the handler, the sweep begins at the last query before it.
     ///
     /// An outage or a shutdown also strikes in the wait after each [lead-in](Places::is_lead_in).
-    /// A pause or an outage lasts for up to `longest` microseconds.
-    pub(crate) fn new(kind: FaultKind, seen: &Places, longest: i64, has_producer: bool) -> Sweep {
+    /// A pause or an outage lasts for up to `longest` microseconds. The `path` of a job determines the core points.
+    pub(crate) fn new(
+        kind: FaultKind,
+        seen: &Places,
+        path: JobPath,
+        longest: i64,
+        has_producer: bool,
+    ) -> Sweep {
         use Moment::{After, Before, InFlight, NextWait};
         const RESTART: Injection = Injection::Outage(OutageForm::RESTART);
         let ways: &[(Injection, Moment)] = match kind {
@@ -105,7 +111,10 @@ impl Sweep {
             // See `add_handler_faults`.
             FaultKind::Error => &[],
         };
-        let mut sweep = Sweep::default();
+        let mut sweep = Sweep {
+            path,
+            ..Sweep::default()
+        };
         let places = seen.all();
         let handler = seen.first_event();
         let is_write = |place: &Place| place.kind == PlaceKind::Write;
@@ -146,6 +155,7 @@ impl Sweep {
         }
         for (at, place) in places {
             let is_lead_in = Some(at) == claim || seen.is_lead_in(place);
+            let may_claim = Some(at) == claim || sweep.path.claims().any(|it| it == place);
             for &(mut injection, moment) in ways {
                 let is_point = match place.kind {
                     _ if moment == NextWait => is_lead_in,
@@ -183,7 +193,7 @@ impl Sweep {
                 // No worker knows about a job whose claim has lost its reply, so that job depends on the recovery.
                 // If the outage spares the other workers, they hide that the recovery does not survive a restart.
                 let is_partial = matches!(injection, Injection::Outage(form) if !form.is_total);
-                if is_partial && Some(at) == claim && moment == InFlight {
+                if is_partial && may_claim && moment == InFlight {
                     sweep.remaining.extend(restart(trigger, longest));
                 }
             }
@@ -258,47 +268,35 @@ impl Sweep {
         self.faults_of(Part::FailingQueries).extend(faults);
     }
 
-    /// Plans the fault of `kind` that strikes inside the handler on the `path` of a job, just before its event.
+    /// Plans the fault of `kind` that strikes inside the handler, just before its event.
     /// `is_in_child` says whether a child process of the worker runs the handler.
-    pub(crate) fn add_handler_faults(
-        &mut self,
-        kind: FaultKind,
-        path: &JobPath,
-        longest: i64,
-        is_in_child: bool,
-    ) {
+    pub(crate) fn add_handler_faults(&mut self, kind: FaultKind, longest: i64, is_in_child: bool) {
         let (part, injection) = match kind {
             FaultKind::Delay if longest > 0 => (Part::Main, Injection::Pause),
             FaultKind::Crash if is_in_child => (Part::FailingQueries, Injection::HandlerCrash),
             FaultKind::Error => (Part::Main, Injection::Error),
             _ => return,
         };
-        let handlers = path
-            .core
-            .iter()
-            .filter(|(point, _)| *point == CorePoint::Handler);
-        let triggers = handlers.map(|(_, place)| Trigger::at(*place, Moment::Before));
-        let faults =
-            triggers.map(|trigger| AimedFault::new(trigger, Fault::new(injection, longest)));
-        self.faults_of(part).extend(faults);
+        let handler = self.path.place_of(CorePoint::Handler);
+        let trigger = handler.map(|place| Trigger::at(place, Moment::Before));
+        let aimed = trigger.map(|trigger| AimedFault::new(trigger, Fault::new(injection, longest)));
+        self.faults_of(part).extend(aimed);
     }
 
-    /// Plans the faults of `kind` that only the `path` of a job suggests. An outage lasts for at most `longest`
+    /// Plans the faults of `kind` that only the path of a job suggests. An outage lasts for at most `longest`
     /// microseconds.
     ///
-    /// An outage keeps each [further change](JobPath::further_changes) of the job from the server. A fault that stops
+    /// An outage keeps each [claim](JobPath::claims) after the first from the server. A fault that stops
     /// a worker strikes a [periodic write](JobPath::periodic_writes) once more, just before the job stops waiting.
-    pub(crate) fn add_faults_on_path(&mut self, kind: FaultKind, path: &JobPath, longest: i64) {
+    pub(crate) fn add_faults_on_path(&mut self, kind: FaultKind, longest: i64) {
+        let path = &self.path;
         let outage = Fault::new(
             Injection::Outage(OutageForm::RESTART),
             longest.min(SETTLING),
         );
-        let changes = path
-            .further_changes
-            .iter()
-            .filter(|_| kind == FaultKind::Outage);
+        let changes = path.claims().skip(1).filter(|_| kind == FaultKind::Outage);
         let outages =
-            changes.map(|place| AimedFault::new(Trigger::at(*place, Moment::Before), outage));
+            changes.map(|place| AimedFault::new(Trigger::at(place, Moment::Before), outage));
         let repeated = Vec::from_iter(self.remaining.iter().filter_map(|aimed| {
             let place = aimed.trigger.place()?;
             let trigger = Trigger::At {
@@ -319,9 +317,8 @@ impl Sweep {
         }
     }
 
-    /// Gives each lasting fault at a core point or a [possible claim](JobPath::may_claim) a [brief](BRIEF) twin. A long
-    /// fault lets every lease expire, which can rescue a job that a brief one leaves stuck. The path must have been
-    /// [set](Self::follow).
+    /// Gives each lasting fault at a core point a [brief](BRIEF) twin. A long fault lets every lease expire, which can
+    /// rescue a job that a brief one leaves stuck.
     pub(crate) fn add_brief_faults(&mut self) {
         let long = self
             .remaining
@@ -331,7 +328,7 @@ impl Sweep {
             aimed
                 .trigger
                 .place()
-                .is_some_and(|place| self.path.is_core(place) || self.path.may_claim(place))
+                .is_some_and(|place| self.path.is_core(place))
         });
         let brief = Vec::from_iter(long.filter_map(|aimed| {
             let injection = match aimed.fault.injection {
@@ -404,12 +401,6 @@ impl Sweep {
         self.other_parts.insert(self.part, earlier);
         self.part = part;
         self.remaining = self.other_parts.remove(&part).unwrap_or_default();
-        self.prioritize();
-    }
-
-    /// Sets the `path` of a job, which determines the core points.
-    pub(crate) fn follow(&mut self, path: &JobPath) {
-        self.path = path.clone();
         self.prioritize();
     }
 
@@ -575,7 +566,9 @@ impl Sweep {
         let missing = self.path.core.iter().filter(|(point, place)| {
             open.contains(place) || (has_late_start && *point == CorePoint::Acknowledgment)
         });
-        missing.map(|(point, _)| *point).collect()
+        let mut points = Vec::from_iter(missing.map(|(point, _)| *point));
+        points.dedup();
+        points
     }
 }
 
@@ -601,7 +594,20 @@ mod tests {
         lead_ins: &[u64],
         has_producer: bool,
     ) -> Sweep {
-        Sweep::new(kind, &seen(places, lead_ins), 2 * BRIEF, has_producer)
+        Sweep::new(
+            kind,
+            &seen(places, lead_ins),
+            JobPath::default(),
+            2 * BRIEF,
+            has_producer,
+        )
+    }
+
+    /// Returns the sweep of a worker whose jobs come from a producer and follow `path`.
+    fn sweep_on(kind: FaultKind, seen: &Places, path: JobPath) -> Sweep {
+        let mut sweep = Sweep::new(kind, seen, path, 2 * BRIEF, true);
+        sweep.select(Part::Main);
+        sweep
     }
 
     fn seen(places: &[PlaceKind], lead_ins: &[u64]) -> Places {
@@ -664,13 +670,13 @@ mod tests {
     #[test]
     fn every_fault_meets_a_further_job_and_a_brief_twin_if_the_worker_takes_several() {
         use PlaceKind::{Event, Read, Write};
-        let places = seen(&[Read, Write, Event, Write], &[]).all().to_vec();
-        let mut sweep = sweep(FaultKind::Outage);
-        sweep.follow(&JobPath {
-            core: vec![(CorePoint::Claim, places[1])],
+        let seen = seen(&[Read, Write, Event, Write, Read], &[]);
+        let path = JobPath {
+            core: vec![(CorePoint::Claim, seen.all()[1])],
             takes_several: true,
             ..JobPath::default()
-        });
+        };
+        let mut sweep = sweep_on(FaultKind::Outage, &seen, path);
         sweep.add_brief_faults();
         assert!(
             sweep
@@ -728,11 +734,11 @@ mod tests {
     fn the_core_points_precede_the_rest_of_the_path_and_the_maintenance() {
         use CorePoint::{Acknowledgment, Claim, Handler};
         use PlaceKind::{Event, Write};
-        // The first write is a heartbeat, and the third marks the job as started.
+        // The first write is a heartbeat, and the third adds a row to a log.
         let kinds = [Write, Write, Write, Event, Write];
-        let places = seen(&kinds, &[]).all().to_vec();
-        let mut sweep = sweep_of(FaultKind::Crash, &kinds, true);
-        sweep.follow(&JobPath {
+        let seen = seen(&kinds, &[]);
+        let places = seen.all();
+        let path = JobPath {
             core: vec![
                 (Claim, places[1]),
                 (Handler, places[3]),
@@ -740,7 +746,8 @@ mod tests {
             ],
             places: places[1..].to_vec(),
             ..JobPath::default()
-        });
+        };
+        let mut sweep = sweep_on(FaultKind::Crash, &seen, path);
         assert_eq!((sweep.core_episodes(), sweep.episodes()), (3, 5));
         sweep.record(Strike::Hit);
         assert_eq!(sweep.missing_core_points(), [Handler, Acknowledgment]);
@@ -754,18 +761,54 @@ mod tests {
         assert_eq!(sweep.coverage(), (3, 4));
     }
 
+    /// Returns the sweep of a worker whose first `claims` writes all change the job before its handler.
+    fn sweep_with_claims(kind: FaultKind, claims: usize) -> Sweep {
+        let mut kinds = vec![PlaceKind::Write; claims];
+        kinds.push(PlaceKind::Event);
+        let seen = seen(&kinds, &[]);
+        let core = seen.all()[..claims]
+            .iter()
+            .map(|it| (CorePoint::Claim, *it));
+        let path = JobPath {
+            core: core.collect(),
+            ..JobPath::default()
+        };
+        sweep_on(kind, &seen, path)
+    }
+
+    #[test]
+    fn the_claim_is_missing_until_each_possible_claim_has_had_its_faults() {
+        let mut sweep = sweep_with_claims(FaultKind::Crash, 2);
+        for _ in 0..2 {
+            assert_eq!(sweep.missing_core_points(), [CorePoint::Claim]);
+            sweep.record(Strike::Hit);
+        }
+        assert_eq!(sweep.missing_core_points(), []);
+    }
+
+    #[test]
+    fn each_possible_claim_loses_its_reply_in_a_long_outage_of_all_workers() {
+        let sweep = sweep_with_claims(FaultKind::Outage, 4);
+        let total = sweep.remaining.iter().filter(|it| {
+            matches!(it.fault.injection, Injection::Outage(form) if form.is_total)
+                && it.trigger.moment() == Some(Moment::InFlight)
+        });
+        let sites = BTreeSet::from_iter(total.map(|it| site_of(*it)));
+        assert_eq!(Vec::from_iter(sites), [1, 2, 3, 4]);
+    }
+
     #[test]
     fn a_claim_that_is_a_query_is_missing_until_the_last_part_has_run() {
         use PlaceKind::{Event, Read, Write};
         let kinds = [Read, Event, Write];
         let seen = seen(&kinds, &[]);
-        let mut sweep = sweep_of(FaultKind::Drop, &kinds, true);
-        sweep.add_failing_queries(FaultKind::Drop, &seen);
-        sweep.follow(&JobPath {
+        let path = JobPath {
             core: vec![(CorePoint::Claim, seen.all()[0])],
             places: seen.all().to_vec(),
             ..JobPath::default()
-        });
+        };
+        let mut sweep = sweep_on(FaultKind::Drop, &seen, path);
+        sweep.add_failing_queries(FaultKind::Drop, &seen);
         assert_eq!(sites(&mut sweep, |_| Strike::Hit), [3, 3]);
         assert_eq!(sweep.missing_core_points(), [CorePoint::Claim]);
         sweep.select(Part::FailingQueries);

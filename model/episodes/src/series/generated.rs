@@ -62,7 +62,7 @@ impl SeriesRun<'_> {
         match run.parameters.start {
             Start::Together => {}
             Start::OneLate => {
-                if let Some(plan) = self.catalog.late_worker(&workload.path) {
+                for plan in self.catalog.late_workers(&workload.path) {
                     self.play(plan)?;
                 }
             }

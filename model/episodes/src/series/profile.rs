@@ -186,7 +186,9 @@ impl WorkerProfile {
     pub fn steps_of_first_runs(&self, fault: Option<FaultKind>) -> Option<u64> {
         let habits = self.habits.get()?;
         let Some(kind) = fault else {
-            return Some(2 * habits.start_steps + 4 * habits.job_steps);
+            // A worker starts late after each claim.
+            let claims = habits.path.claims().count().max(1) as u64;
+            return Some((1 + claims) * habits.start_steps + (3 + claims) * habits.job_steps);
         };
         if kind == FaultKind::Delay && habits.can_commit_late {
             return Some(
@@ -195,7 +197,8 @@ impl WorkerProfile {
         }
         let recovery = self.remainder(kind)?.steps_per_episode;
         let batch = self.load.get()?.steps.saturating_sub(habits.start_steps);
-        Some(habits.start_steps + batch_strikes(kind).len() as u64 * (batch + recovery))
+        let strikes = batch_strikes(kind, &habits.path).len() as u64;
+        Some(habits.start_steps + strikes * (batch + recovery))
     }
 
     /// Returns the facts that the generator needs.

@@ -166,10 +166,11 @@ impl SeriesRun<'_> {
         else {
             return Ok(true);
         };
-        let claim = path.place_of(CorePoint::Claim);
-        let shared_claim = claim.filter(|claim| roster.instances(claim.program).count() > 1);
-        let lacks_rival = |run: &Self| {
-            shared_claim.is_some_and(|claim| !run.trials.judge.history().has_rival_at(claim))
+        let is_shared = |claim: &Place| roster.instances(claim.program).count() > 1;
+        let shared_claims = Vec::from_iter(path.claims().filter(is_shared));
+        let contested = |run: &Self| {
+            let has_rival = |claim: &&Place| run.trials.judge.history().has_rival_at(**claim);
+            shared_claims.iter().filter(has_rival).count()
         };
         // Workers that have started together poll together, until a single job delays one of them.
         self.trials.close();
@@ -177,7 +178,7 @@ impl SeriesRun<'_> {
         let mut untested = 0;
         for &place in &path.places {
             let mut has_passed = self.hold_at(place, are_apart)?;
-            if has_passed && !are_apart && lacks_rival(self) {
+            if has_passed && !are_apart && contested(self) < shared_claims.len() {
                 are_apart = true;
                 has_passed = self.hold_at(place, are_apart)?;
             }
@@ -185,7 +186,8 @@ impl SeriesRun<'_> {
             if !(has_passed || self.hold_at(place, are_apart)?) {
                 return Ok(false);
             }
-            untested += usize::from(lacks_rival(self));
+            // One contested claim suffices, since no rival sends a write that marks the job as started.
+            untested += usize::from(!shared_claims.is_empty() && contested(self) == 0);
         }
         if untested > 0 {
             let note = Note::coverage(
@@ -220,17 +222,19 @@ impl SeriesRun<'_> {
     fn plan_sweep(&self, kind: FaultKind) -> Sweep {
         let bounds = self.trials.judge.bounds();
         let places = &self.trials.judge.tally.places;
-        let mut sweep = Sweep::new(kind, places, max_length(kind, bounds), self.has_producer());
+        let longest = max_length(kind, bounds);
         // Only workers that get their jobs from a producer have habits.
-        if let Some(habits) = self.profile.habits.get() {
+        let habits = self.profile.habits.get();
+        let path = habits.map(|it| it.path.clone()).unwrap_or_default();
+        let mut sweep = Sweep::new(kind, places, path, longest, self.has_producer());
+        if habits.is_some() {
             if let Some(place) = self.place_for_late_start() {
                 sweep.add_late_starts(kind, place, bounds);
             }
             sweep.add_failing_queries(kind, places);
-            sweep.add_faults_on_path(kind, &habits.path, max_length(kind, bounds));
+            sweep.add_faults_on_path(kind, longest);
             let is_in_child = self.trials.runner.testbed.has_child_event();
-            sweep.add_handler_faults(kind, &habits.path, max_length(kind, bounds), is_in_child);
-            sweep.follow(&habits.path);
+            sweep.add_handler_faults(kind, longest, is_in_child);
             sweep.add_brief_faults();
         }
         sweep
