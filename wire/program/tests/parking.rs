@@ -389,6 +389,26 @@ fn a_process_that_is_killing_its_parked_threads_is_not_idle() {
     }
 }
 
+/// A program whose waits for replies are not announced would otherwise seem to announce them, and each of its polls
+/// would cost the longest pause.
+#[test]
+fn the_announcement_of_a_sleep_does_not_outlast_the_next_input() {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    let Some(mut instance) = python("stream.recv(1)\ntime.sleep(1)\nstream.recv(1)") else {
+        return;
+    };
+    let rings_within = |instance: &Instance, tv_sec| {
+        let bell = instance.supervisor().unwrap().bell();
+        let interests = &mut [PollFd::from_borrowed_fd(bell, PollFlags::IN)];
+        poll(interests, Some(&Timespec { tv_sec, tv_nsec: 0 })).unwrap() > 0
+    };
+    instance.give(BYTE);
+    while !instance.react().unwrap().is_idle {}
+    assert!(rings_within(&instance, 60));
+    instance.give(Input::Timer);
+    assert!(!rings_within(&instance, 0));
+}
+
 #[test]
 fn a_parked_thread_notices_a_write_by_another_process() {
     // The supervisor polls by itself only if it knows that no other thread runs.

@@ -53,6 +53,10 @@ impl Driven for Instance {
     fn give(&mut self, input: Input<'_>) {
         rowlock_model::work::charge(1);
         self.backoff.note_input();
+        // The check for idleness may have preceded the announcement, which must not count for this input.
+        if let Some(supervisor) = self.supervisor().filter(|_| self.is_settled) {
+            supervisor.reset_bell();
+        }
         crate::gauge::publish();
         match input {
             Input::Send(connection, bytes) => self.send(connection, bytes),
