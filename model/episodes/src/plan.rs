@@ -17,6 +17,7 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use serde::{Deserialize, Serialize};
 
+use super::history::JobState;
 use super::time::{FINAL_SETTLING, LEAST_LATENESS, YEAR};
 pub(crate) use rowlock_testbed::PlaceKind;
 
@@ -41,6 +42,10 @@ pub(crate) struct Plan {
     /// one. Otherwise the usual victim and the others take turns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_busier_table: bool,
+    /// The states of the jobs for which the [patience](Timers::patience) was chosen. It says nothing about a job in another
+    /// state. A saved run has none, because its loss is established and the statements of its workers may have been reworded.
+    #[serde(skip)]
+    pub(crate) expected_states: Option<Vec<JobState>>,
     /// Each rule fires at most once. The rules that add jobs fire in their order, and so do those that inject
     /// faults. Other rules that are due at the same time also fire in their order, and before a job.
     pub(crate) rules: Vec<Rule>,
@@ -75,7 +80,7 @@ pub(crate) struct Timers {
     /// would otherwise take too many steps.
     pub(crate) is_hurried: bool,
     /// The length of the horizon in an exact episode, if it is not the usual one. A job that is unfinished after this time
-    /// counts as lost without a skipped day.
+    /// counts as lost, unless the judge [needs a skipped day](crate::judge::Judge::needs_day) for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) patience: Option<i64>,
 }
@@ -695,6 +700,7 @@ impl Plan {
             settling: Settling::default(),
             cost_max: None,
             runs_once: false,
+            expected_states: None,
             has_busier_table: false,
             rules,
         }

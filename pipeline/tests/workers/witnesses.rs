@@ -106,6 +106,39 @@ fn a_kill_is_not_blamed_for_a_repetition_that_also_needs_late_timers() {
     report.assert_passes("none, kill: once");
 }
 
+/// A worker releases an expired lease at once if its timer was late. With timers on time, it first parks the job for three
+/// hours, which is far more than the run with late timers suggests.
+#[test]
+fn a_job_that_a_witness_leaves_in_another_state_gets_its_own_time_to_recover() {
+    const EXPIRED: &str = "owner = 'worker' AND due <= now()";
+    async fn main(process: Process) -> Outcome {
+        let db = &mut Connection::open(&process).await?;
+        let lease = "owner = 'worker', due = now() + interval '20 minutes'";
+        let take = claim(lease, "owner IS NULL AND due <= now()", 1);
+        loop {
+            for job in ids(db, &take, &[]).await? {
+                finish(&process, db, job).await?;
+            }
+            let before = process.monotonic_clock();
+            sleep(&process, 60.0).await;
+            let is_late = process.monotonic_clock() > before + Duration::from_secs(70);
+            let park = if is_late {
+                ""
+            } else {
+                ", due = now() + interval '3 hours'"
+            };
+            run(
+                db,
+                &format!("UPDATE job SET owner = NULL{park} WHERE {EXPIRED}"),
+            )
+            .await?;
+        }
+    }
+    // No witness waits until a handled job leaves the park, so the row only admits that repetition.
+    let report = queue().workers(main).sweep(Crash).run();
+    report.assert_passes("none: once; crash: at least once");
+}
+
 /// A job belongs to a session for as long as that holds its advisory lock, and a failed job is not handed back. The
 /// worker replaces a connection that has been idle for five minutes, which happens only if its timers are late.
 #[test]

@@ -151,6 +151,8 @@ pub(crate) struct EpisodeSummary {
     pub(crate) overdue: Option<LostJob>,
     /// The latest [horizon](Record::Horizon).
     pub(crate) horizon: Option<Horizon>,
+    /// The states of the jobs that were unfinished at its end.
+    pub(crate) horizon_states: Vec<JobState>,
 }
 
 impl Summary {
@@ -417,7 +419,10 @@ impl Summary {
             Record::Finished { worker } => self
                 .doubts
                 .note_finished_job(*worker, self.episode.earlier_jobs),
-            Record::Horizon(horizon) => self.episode.horizon = Some(*horizon),
+            Record::Horizon(horizon) => {
+                self.episode.horizon = Some(*horizon);
+                self.episode.horizon_states = self.unfinished_states();
+            }
             Record::Overdue(lost) => self.episode.overdue = Some(lost.clone()),
             _ => {}
         }

@@ -45,8 +45,8 @@ pub(crate) use self::tally::Tally;
 pub(crate) use self::witness::Witnesses;
 pub(crate) use self::witnessed::Witnessed;
 use crate::history::{
-    Ending, Entry, Exit, History, Horizon, LossEvidence, LostJob, Position, Postponement, Record,
-    Recovery, Summary, is_skip,
+    Ending, Entry, Exit, History, Horizon, JobState, LossEvidence, LostJob, Position, Postponement,
+    Record, Recovery, Summary, is_skip,
 };
 use crate::plan::Place;
 use crate::roster::Roster;
@@ -88,6 +88,7 @@ struct RunState {
     first_suggested_repetition: Option<usize>,
     /// Whether the current wait for a job has passed through a horizon before the first skip of the run.
     has_exact_horizon: bool,
+    has_met_expected_state: bool,
     skips: Skips,
     has_spared_victim: bool,
     /// Why the rest of the latest episode does not matter, if that is so.
@@ -141,6 +142,16 @@ impl RunState {
             }
             Record::Postponed(Postponement::Total) => self.has_waiting_jobs = true,
             Record::Waited { late } => {
+                let expected = summary
+                    .plans
+                    .last()
+                    .and_then(|it| it.expected_states.as_deref());
+                if let Some(expected @ [_, ..]) = expected
+                    && !self.has_met_expected_state
+                {
+                    let states = summary.unfinished_states();
+                    self.has_met_expected_state = states.iter().any(|it| expected.contains(it));
+                }
                 self.drift += i64::from(summary.episode.is_handling) * late;
                 if is_skip(*late) {
                     self.skips.note_skip(summary, entry.micros);
@@ -355,6 +366,24 @@ impl Judge {
             .timers
             .patience
             .unwrap_or(self.horizon())
+    }
+
+    /// Returns whether the unfinished jobs count as lost only after a skipped day. The [patience](Self::patience) of a witness
+    /// replaces that day, unless a job is in another state than the [expected](crate::plan::Plan::expected_states) ones.
+    pub(crate) fn needs_day(&self) -> bool {
+        let summary = self.summary();
+        let has_other_state = |known: &Vec<JobState>| {
+            let states = summary.unfinished_states();
+            // A day that has begun goes on, whatever it does to the jobs.
+            !summary.is_exact() || states.iter().any(|state| !known.contains(state))
+        };
+        let plan = summary.plan();
+        plan.timers.patience.is_none() || plan.expected_states.as_ref().is_some_and(has_other_state)
+    }
+
+    /// Returns whether a job of the run has waited in one of the [expected](crate::plan::Plan::expected_states) states.
+    pub(crate) fn has_met_expected_state(&self) -> bool {
+        self.run.has_met_expected_state
     }
 
     /// Returns whether an ordinary episode needs a horizon for a job that has waited `since` this point. That is so if the

@@ -85,7 +85,7 @@ pub(crate) enum Miss {
     /// Some witness could not be judged, and the fault has struck in no other.
     Unjudged,
     Unfinished,
-    /// The job was repeated only in the skipped day of the witness, which is a new suggestion.
+    /// The job was recovered or repeated only in the skipped day of the witness, which is a new suggestion.
     Superseded,
 }
 
@@ -138,7 +138,7 @@ impl Suggestion {
     /// Returns the microseconds for which a witness is expected to wait at least, if a horizon lasts for `horizon`.
     pub(crate) fn least_wait(&self, horizon: i64) -> i64 {
         match self.question {
-            Question::Recovery | Question::Repetition if !self.excerpt.is_exact() => {
+            Question::Recovery | Question::Repetition if self.excerpt.exact_run.is_none() => {
                 self.longest_wait()
             }
             // After the day that a witness has skipped, the job may have needed only a few more polls.
@@ -193,6 +193,10 @@ impl Suggestion {
                 plan.rules
                     .retain(|rule| rule.action != Action::ExemptFailedJob);
             }
+        }
+        if self.question == Question::Recovery {
+            let states = self.subjects.iter().map(|(it, _)| it.state.clone());
+            plans[last].expected_states = Some(states.collect());
         }
         if self.question == Question::Rest {
             plans[last].settling.micros = horizon.max(LOST_AFTER) + TAIL;

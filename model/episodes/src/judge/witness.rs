@@ -29,6 +29,8 @@ pub(crate) struct Excerpt {
     pub(super) last_fault: Option<InjectedFault>,
     /// The episodes of the run that precede the first of them.
     earlier: Vec<(Plan, i64)>,
+    /// The number of the run, if its last episode was that of a witness.
+    pub(crate) exact_run: Option<u32>,
 }
 
 impl Excerpt {
@@ -69,6 +71,10 @@ impl Excerpt {
             ),
             faults: own().count(),
             last_fault: own().next_back().cloned(),
+            exact_run: episodes
+                .last()
+                .filter(|at| summary.plans[**at].is_exact())
+                .map(|_| summary.number),
         }
     }
 
@@ -88,15 +94,9 @@ impl Excerpt {
             episodes: vec![(plan, 0)],
             faults: 1,
             last_fault: None,
+            exact_run: None,
             earlier: Vec::new(),
         }
-    }
-
-    /// Returns whether the last episode was that of a witness.
-    pub(super) fn is_exact(&self) -> bool {
-        self.episodes
-            .last()
-            .is_some_and(|(plan, _)| plan.is_exact())
     }
 
     /// Returns the microseconds that the episodes have taken.
@@ -115,6 +115,7 @@ impl Excerpt {
             episodes: [&self.earlier[..], &self.episodes].concat(),
             faults: self.faults + faults,
             last_fault: self.last_fault.clone(),
+            exact_run: self.exact_run,
             earlier: Vec::new(),
         })
     }
@@ -126,6 +127,7 @@ impl Excerpt {
             let is_last = at + 1 == self.episodes.len();
             let settling = SHORT_SETTLING.max(i64::from(is_last) * settling);
             let mut plan = plan.exact(Some(horizon.max(2 * micros).max(settling)), settling);
+            plan.expected_states = Some(Vec::new());
             for rule in plan
                 .rules
                 .iter_mut()
@@ -191,6 +193,13 @@ impl Witnesses {
                 let waited = finding.end.micros - summary.beginnings[last];
                 let is_witness = summary.plan().is_exact();
                 own.timers.patience = is_witness.then_some(horizon.max(2 * waited));
+                own.expected_states = Some(
+                    [
+                        summary.episode.horizon_states.clone(),
+                        summary.unfinished_states(),
+                    ]
+                    .concat(),
+                );
             }
             if let Some(faulty) = earlier.iter_mut().rfind(|it| it.fault().is_some()) {
                 faulty.settling.micros += i64::from(finding.repeated_job.is_some()) * AFTERMATH;

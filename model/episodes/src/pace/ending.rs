@@ -41,12 +41,12 @@ impl Pace {
                     None => Some(LossEvidence::NoTimer),
                 },
             };
-            let is_overdue = has_waited || plan.timers.patience.is_some();
             // A worker may have taken the job just before the end of the wait.
             let may_end = !self.episode.is_in_horizon
                 && !self.episode.is_in_tail
                 && !self.awaits_handler(summary);
-            let Some(target) = target.filter(|_| !(is_overdue && may_end)) else {
+            let is_overdue = may_end && (has_waited || !judge.needs_day());
+            let Some(target) = target.filter(|_| !is_overdue) else {
                 return Err(Ending::Lost(lost));
             };
             self.episode.suspect = Some(lost);

@@ -111,6 +111,10 @@ impl SeriesRun<'_> {
         } else {
             RESERVE_DIVISORS.1
         };
+        // A job that has outlasted one witness may be stuck, so the next must bring it into the same state.
+        let is_recovery = suggestion.question == Question::Recovery;
+        let stuck_run = suggestion.excerpt.exact_run.filter(|_| is_recovery);
+        let start = stuck_run.map_or(Start::Next, Start::SameAs);
         let mut miss = Miss::Unreached;
         for plans in suggestion.witnesses(self.trials.judge.roster(), horizon) {
             let account = self.trials.runner.account.clone();
@@ -118,14 +122,21 @@ impl SeriesRun<'_> {
                 work::reserve_spent() + account.reserve_left() / divisor;
             // Beyond the horizon, skips may have doubled the wait.
             self.trials.runner.account.least_wait = wait.min(horizon.max(wait / 2));
-            let judgment = self.trials.run(Trial::new(plans, Start::Next));
+            let judgment = self.trials.run(Trial::new(plans, start));
             self.trials.runner.account = account;
             let judgment = judgment?;
             let summary = self.trials.judge.summary();
             let so_far = summary.episode.horizon.unwrap_or_default();
             let row = summary.last_kind();
+            let has_skip = !summary.is_exact();
             match judgment {
                 Judgment::Passed if !suggestion.excerpt.has_struck_in(summary) => continue,
+                Judgment::Passed
+                    if stuck_run.is_some() && !self.trials.judge.has_met_expected_state() =>
+                {
+                    miss = Miss::Unjudged;
+                    continue;
+                }
                 Judgment::Passed => {}
                 Judgment::Unknown(reason) if reason.is_cut_short() => {
                     if is_needed {
@@ -154,6 +165,9 @@ impl SeriesRun<'_> {
                     return Ok(Some(Miss::Superseded));
                 }
                 self.gaps.horizon = Some(so_far);
+            }
+            if has_skip && is_recovery {
+                return Ok(Some(Miss::Superseded));
             }
             return Ok(None);
         }
