@@ -17,7 +17,6 @@ use rowlock_model::fault::FaultKind;
 use rowlock_model::schedule::Loss;
 use serde::{Deserialize, Serialize};
 
-use super::history::JobState;
 use super::time::{FINAL_SETTLING, LEAST_LATENESS, YEAR};
 pub(crate) use rowlock_testbed::PlaceKind;
 
@@ -49,6 +48,21 @@ pub(crate) struct Plan {
     /// Each rule fires at most once. The rules that add jobs fire in their order, and so do those that inject
     /// faults. Other rules that are due at the same time also fire in their order, and before a job.
     pub(crate) rules: Vec<Rule>,
+}
+
+/// The digests that identify a statement, as in the record of its commit.
+pub(crate) type Statement = (u64, Option<u64>);
+
+/// The state in which the workers have left a job, without its times and IDs. A queue is assumed to treat two
+/// jobs with equal states alike.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct JobState {
+    /// The statements with which workers have changed the rows of the job.
+    pub(crate) writes: BTreeSet<Statement>,
+    /// The last of those workers is still running. Many queues recover only the jobs of dead workers.
+    pub(crate) has_live_owner: bool,
+    /// A rule has stopped some workers, which the job may need.
+    pub(crate) lacks_workers: bool,
 }
 
 /// How freely the steps of the workers are interleaved.

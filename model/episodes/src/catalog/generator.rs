@@ -114,7 +114,8 @@ impl GeneratedRun {
 }
 
 /// Returns the ways in which a fault of `kind` strikes a worker at the first job of a batch, when the most jobs
-/// are waiting in its memory. Each of them gets an episode. The claims of `path` stand in for a point that it lacks.
+/// are waiting in its memory. Each of them gets an episode. If `path` lacks a point, its claims stand in for that,
+/// or else its handler.
 pub(crate) fn batch_strikes(kind: FaultKind, path: &JobPath) -> Vec<(Injection, Trigger)> {
     use CorePoint::{Acknowledgment, Claim, Handler};
     use Moment::{After, Before, NextWait};
@@ -132,8 +133,10 @@ pub(crate) fn batch_strikes(kind: FaultKind, path: &JobPath) -> Vec<(Injection, 
         FaultKind::Error => &[],
     };
     let strikes = ways.iter().flat_map(|&(injection, point, moment)| {
-        let point = path.place_of(point).map_or(Claim, |_| point);
-        let places = path.places_of(point);
+        let point = [point, Claim]
+            .into_iter()
+            .find(|it| path.place_of(*it).is_some());
+        let places = path.places_of(point.unwrap_or(Handler));
         places.map(move |place| (injection, Trigger::at(place, moment)))
     });
     strikes.collect()

@@ -21,13 +21,13 @@ pub(crate) use self::claims::Claims;
 pub(crate) use self::doubts::Doubt;
 pub(crate) use self::horizon::{Horizon, LossEvidence, is_skip};
 pub(crate) use self::job_rows::JobRows;
-pub(crate) use self::progress::JobState;
 pub(crate) use self::record::{
     Ending, Entry, EventRole, Exit, LostJob, Position, Postponement, Reaction, Record, RowChange,
     Writer,
 };
 pub(crate) use self::submission::Recovery;
 pub(crate) use self::summary::{InjectedFault, REPETITIONS_MAX, Strike, Summary};
+pub(crate) use crate::plan::JobState;
 use crate::plan::Place;
 use crate::roster::Roster;
 

@@ -18,21 +18,7 @@ use rowlock_model::{ErrorClass, Value};
 
 use super::job_rows::JobRows;
 use super::record::{Entry, Record, RowChange, Writer};
-
-/// The digests that identify a statement, as in [`Record::Committed`].
-type Statement = (u64, Option<u64>);
-
-/// The state in which the workers have left a job, without its times and IDs. A queue is assumed to treat two
-/// jobs with equal states alike.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct JobState {
-    /// The statements with which workers have changed the rows of the job.
-    pub(crate) writes: BTreeSet<Statement>,
-    /// The last of those workers is still running. Many queues recover only the jobs of dead workers.
-    pub(crate) has_live_owner: bool,
-    /// A rule has stopped some workers, which the job may need.
-    pub(crate) lacks_workers: bool,
-}
+use crate::plan::{JobState, Statement};
 
 #[derive(Debug, Default)]
 struct Job {

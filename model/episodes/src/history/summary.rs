@@ -8,10 +8,10 @@ use rowlock_model::{ErrorClass, Property};
 
 use super::doubts::Doubts;
 use super::horizon::{Horizon, is_skip};
-use super::progress::{JobProgress, JobState};
+use super::progress::JobProgress;
 use super::record::{Ending, Entry, EventRole, LostJob, Position, Postponement, Record, Writer};
 use super::submission::Submission;
-use crate::plan::{Action, Fault, Plan, Trigger};
+use crate::plan::{Action, Fault, JobState, Plan, Trigger};
 use crate::roster::Roster;
 
 /// How often the same event can be reported and still count as work on a job. An event that is

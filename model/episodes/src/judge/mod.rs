@@ -112,6 +112,21 @@ enum Decision {
     TimedOut,
 }
 
+/// Returns whether the fault of the latest episode has struck, if it has one, and a job is in a state that its plan expects.
+fn is_in_expected_state(summary: &Summary) -> bool {
+    let Some(plan) = summary.plans.last() else {
+        return false;
+    };
+    let Some(expected @ [_, ..]) = plan.expected_states.as_deref() else {
+        return false;
+    };
+    (plan.fault().is_none() || !summary.own_faults().is_empty())
+        && summary
+            .unfinished_states()
+            .iter()
+            .any(|it| expected.contains(it))
+}
+
 impl RunState {
     /// Decides which jobs may be handled again. A repetition is excused if a fault has struck, or a worker
     /// has noticed a lost connection, since the episode of that job began.
@@ -138,20 +153,13 @@ impl RunState {
                 self.stall = None;
                 self.has_waiting_jobs = false;
                 self.has_exact_horizon = false;
+                self.has_met_expected_state = false;
                 self.drift = 0;
             }
             Record::Postponed(Postponement::Total) => self.has_waiting_jobs = true,
             Record::Waited { late } => {
-                let expected = summary
-                    .plans
-                    .last()
-                    .and_then(|it| it.expected_states.as_deref());
-                if let Some(expected @ [_, ..]) = expected
-                    && !self.has_met_expected_state
-                {
-                    let states = summary.unfinished_states();
-                    self.has_met_expected_state = states.iter().any(|it| expected.contains(it));
-                }
+                self.has_met_expected_state =
+                    self.has_met_expected_state || is_in_expected_state(summary);
                 self.drift += i64::from(summary.episode.is_handling) * late;
                 if is_skip(*late) {
                     self.skips.note_skip(summary, entry.micros);
@@ -381,7 +389,8 @@ impl Judge {
         plan.timers.patience.is_none() || plan.expected_states.as_ref().is_some_and(has_other_state)
     }
 
-    /// Returns whether a job of the run has waited in one of the [expected](crate::plan::Plan::expected_states) states.
+    /// Returns whether a job has waited in one of the [expected](crate::plan::Plan::expected_states) states, since the fault of
+    /// the latest episode.
     pub(crate) fn has_met_expected_state(&self) -> bool {
         self.run.has_met_expected_state
     }

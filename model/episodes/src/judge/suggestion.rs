@@ -82,7 +82,7 @@ pub(crate) struct Suggestion {
 pub(crate) enum Miss {
     /// Each witness has passed, but without its fault.
     Unreached,
-    /// Some witness could not be judged, and the fault has struck in no other.
+    /// Some witness could not be judged or has missed the state of its job, and the fault has struck in no other.
     Unjudged,
     Unfinished,
     /// The job was recovered or repeated only in the skipped day of the witness, which is a new suggestion.
@@ -251,10 +251,12 @@ impl Skips {
                 .entry(job)
                 .or_insert_with(|| subject_of(job, summary));
         }
-        // The jobs of a later episode have no part in a fault, unless they test its worker alone.
+        // The jobs of a later episode have no part in a fault, unless they test its worker alone, or have outlasted a horizon.
         let fault = summary.faults.last();
-        let is_own =
-            fault.is_none() || !summary.own_faults().is_empty() || summary.has_stopped_workers();
+        let is_own = fault.is_none()
+            || !summary.own_faults().is_empty()
+            || summary.has_stopped_workers()
+            || summary.episode.horizon.is_some();
         let is_over = summary.ongoing(FaultKind::Outage).is_none();
         let is_delay = fault.is_some_and(|it| it.fault.is_delay());
         if summary.episode.unmet.is_none() || !is_own || !is_over || is_delay {

@@ -35,6 +35,27 @@ fn a_recovery_needs_no_witness_unless_a_skip_falls_between_its_fault_and_its_han
 }
 
 #[test]
+fn a_job_after_the_fault_needs_a_witness_if_it_outlasts_a_horizon() {
+    let first = exact_job().claim().suffer(Crash).handle(1).delete(1);
+    let second = first.next_job(Vec::new()).horizon().skip_day();
+    let questions = questions(second.handle(1).delete(1).settle());
+    assert_eq!(questions, [(Question::Recovery, Some(Crash))]);
+}
+
+#[test]
+fn a_state_that_a_witness_expects_counts_only_after_its_fault() {
+    let crash = Action::Inject(Fault::new(Injection::Crash, 0));
+    let witness = Plan {
+        expected_states: Some(vec![crate::plan::JobState::default()]),
+        ..plan(vec![Trigger::Now.then(crash)]).exact(Some(HOUR), 0)
+    };
+    let before = begin(witness).job().wait(SECOND, 0);
+    assert!(!before.judge.has_met_expected_state());
+    let after = before.suffer(Crash).wait(SECOND, 0);
+    assert!(after.judge.has_met_expected_state());
+}
+
+#[test]
 fn a_job_that_is_not_handled_suggests_no_recovery() {
     let waiting = || first_job().claim().suffer(Crash).skip();
     assert_eq!(questions(waiting().suspect()), []);
