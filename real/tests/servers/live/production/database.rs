@@ -272,8 +272,9 @@ impl<DB: TestDriver> Database<DB> {
 
     /// Removes all jobs and their effects, and adds new jobs with these IDs.
     pub(super) async fn reset(&self, ids: &[i64]) {
+        // The rival of an earlier deadlock may still hold the second account, and be about to lock the first.
         let mut script = "DELETE FROM effect; DELETE FROM dead_job; DELETE FROM job; \
-                          UPDATE account SET balance = 0"
+                          UPDATE account SET balance = 0 WHERE id = 2; UPDATE account SET balance = 0"
             .to_owned();
         for id in ids {
             script += &format!("; INSERT INTO job (id, body) VALUES ({id}, 'job {id}')");
