@@ -382,7 +382,7 @@ impl Judge {
         let summary = self.summary();
         let has_other_state = |known: &Vec<JobState>| {
             let states = summary.unfinished_states();
-            // A day that has begun goes on, whatever it does to the jobs.
+            // Once the skipped day has begun, it continues even if a job enters an expected state.
             !summary.is_exact() || states.iter().any(|state| !known.contains(state))
         };
         let plan = summary.plan();
