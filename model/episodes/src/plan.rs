@@ -42,9 +42,9 @@ pub(crate) struct Plan {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_busier_table: bool,
     /// The states of the jobs for which the [patience](Timers::patience) was chosen. It says nothing about a job in another
-    /// state. A saved run has none, because its loss is established and the statements of its workers may have been reworded.
+    /// state. A saved run has none, because its workers may have changed since then.
     #[serde(skip)]
-    pub(crate) expected_states: Option<Vec<JobState>>,
+    pub(crate) expected_states: Vec<JobState>,
     /// Each rule fires at most once. The rules that add jobs fire in their order, and so do those that inject
     /// faults. Other rules that are due at the same time also fire in their order, and before a job.
     pub(crate) rules: Vec<Rule>,
@@ -582,6 +582,15 @@ impl Plan {
             ..Settling::default()
         };
         plan.cost_max = None;
+        plan.expected_states.clear();
+        plan
+    }
+
+    /// Returns the plan with the usual timers, which may skip time.
+    pub(crate) fn inexact(&self) -> Plan {
+        let mut plan = self.clone();
+        plan.timers.punctuality = Punctuality::Usual;
+        plan.timers.patience = None;
         plan
     }
 
@@ -714,7 +723,7 @@ impl Plan {
             settling: Settling::default(),
             cost_max: None,
             runs_once: false,
-            expected_states: None,
+            expected_states: Vec::new(),
             has_busier_table: false,
             rules,
         }

@@ -8,6 +8,7 @@ use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome, Report};
+use crate::witnesses::{renewing, renewing_by_name};
 
 const REPEATED: &str = "only the saved order was run";
 
@@ -141,6 +142,27 @@ fn an_episode_loses_its_job_until_the_bug_is_fixed() {
     order
         .replay(queue(DELETES_FIRST).faults("drop"))
         .assert_inconclusive("it needs a crash that this check does not allow");
+}
+
+/// Only late timers recover the job of the first worker, so its witness has waited for less than two hours. The second
+/// worker renews no lease.
+#[test]
+fn a_replay_waits_for_as_long_as_the_present_worker_needs() {
+    let order = Order::of(renewing_by_name(0.0).sweep(FaultKind::Outage), "episodes");
+    order.replay(renewing_by_name(0.0)).assert_says(REPEATED);
+    order
+        .replay(renewing(0.0, "3 hours", "0 seconds"))
+        .assert_inconclusive("the saved order no longer fails");
+}
+
+/// The second worker renews the lease of the forgotten job forever, unless its timers are late.
+#[test]
+fn a_skip_does_not_recover_the_lost_job_of_a_replay() {
+    let endless = renewing(0.0, "100 years", "100 years");
+    let order = Order::of(endless.sweep(FaultKind::Outage), "episodes");
+    order
+        .replay(renewing_by_name(0.0))
+        .assert_says("violated: ");
 }
 
 #[test]

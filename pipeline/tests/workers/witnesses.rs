@@ -62,20 +62,22 @@ fn an_acknowledgment_that_counts_polls_is_in_time_without_a_fault() {
 /// Returns the check of a worker that renews the running leases of all jobs with its name, even of those that it has
 /// forgotten after an error. A lease lasts for five minutes, and is renewed every minute. The handler takes `seconds`.
 pub(crate) fn renewing_by_name(seconds: f64) -> Check {
-    const RENEWAL: &str = "due = now() + interval '5 minutes'";
-    async fn renew(process: &Process, name: u64) -> Outcome {
+    renewing(seconds, "5 minutes", "100 years")
+}
+
+/// Like [`renewing_by_name`], but with the length of the `lease`, and with the `age` at which a job is no longer renewed.
+pub(crate) fn renewing(seconds: f64, lease: &str, age: &str) -> Check {
+    async fn renew(process: &Process, name: u64, sql: &str) -> Outcome {
         let db = &mut Connection::open(process).await?;
-        let sql = format!("UPDATE job SET {RENEWAL} WHERE owner = $1 AND due > now()");
         loop {
-            db.execute(&sql, &[&name]).await?;
+            db.execute(sql, &[&name]).await?;
             sleep(process, 60.0).await;
         }
     }
-    async fn work(process: &Process, name: u64, seconds: f64) -> Outcome {
+    async fn work(process: &Process, name: u64, take: &str, seconds: f64) -> Outcome {
         let db = &mut Connection::open(process).await?;
-        let take = claim(&format!("owner = $1, {RENEWAL}"), "due <= now()", 1);
         loop {
-            match ids(db, &take, &[&name]).await?.pop() {
+            match ids(db, take, &[&name]).await?.pop() {
                 Some(job) => {
                     sleep(process, seconds).await;
                     finish(process, db, job).await?;
@@ -84,18 +86,26 @@ pub(crate) fn renewing_by_name(seconds: f64) -> Check {
             }
         }
     }
-    queue().workers(move |process: Process| async move {
-        let name = process.random();
-        let renewer = process.clone();
-        process.spawn(async move {
-            while renew(&renewer, name).await.is_err() {
-                sleep(&renewer, 60.0).await;
+    let extend = format!("due = now() + interval '{lease}'");
+    let is_young = format!("created > now() - interval '{age}'");
+    let renewal =
+        format!("UPDATE job SET {extend} WHERE owner = $1 AND due > now() AND {is_young}");
+    let take = claim(&format!("owner = $1, {extend}"), "due <= now()", 1);
+    queue().workers(move |process: Process| {
+        let (renewal, take) = (renewal.clone(), take.clone());
+        async move {
+            let name = process.random();
+            let renewer = process.clone();
+            process.spawn(async move {
+                while renew(&renewer, name, &renewal).await.is_err() {
+                    sleep(&renewer, 60.0).await;
+                }
+            });
+            while work(&process, name, &take, seconds).await.is_err() {
+                sleep(&process, 45.0).await;
             }
-        });
-        while work(&process, name, seconds).await.is_err() {
-            sleep(&process, 45.0).await;
+            Ok(())
         }
-        Ok(())
     })
 }
 

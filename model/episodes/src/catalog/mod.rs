@@ -145,7 +145,7 @@ impl Catalog {
             },
             cost_max: None,
             runs_once: self.runs_once,
-            expected_states: None,
+            expected_states: Vec::new(),
             has_busier_table: false,
             rules: vec![prompt_job(); jobs],
         }

@@ -8,7 +8,7 @@ use rowlock_model::fault::FaultKind;
 use super::{Catalog, prompt_job};
 use crate::history::{InjectedFault, Summary};
 use crate::judge::Finding;
-use crate::plan::{Action, Order, Plan, Punctuality, Rule, Trigger};
+use crate::plan::{Action, Order, Plan, Rule, Trigger};
 use crate::time::{BRIEF, FINAL_SETTLING, SECOND, SETTLING, SHORT_SETTLING};
 
 /// The lengths to which an outage, a late start or the age of a backlog is shortened in a counterexample
@@ -21,11 +21,7 @@ const READABLE_STEPS: usize = 2_000;
 /// Returns the plans of the exact run with this `summary` with the usual timers, if that run needs too many `steps` to show
 /// its result. Its witness has decided that result, so a run with skips may illustrate it.
 pub(crate) fn with_skips(summary: &Summary, steps: usize) -> Option<Vec<Plan>> {
-    let mut plans = summary.plans.clone();
-    for plan in &mut plans {
-        plan.timers.punctuality = Punctuality::Usual;
-        plan.timers.patience = None;
-    }
+    let mut plans = Vec::from_iter(summary.plans.iter().map(Plan::inexact));
     let last = plans.last_mut()?;
     // Only the longest wait may go beyond the maximum delay.
     last.settling.micros = last.settling.micros.max(FINAL_SETTLING);

@@ -63,6 +63,6 @@ pub(crate) enum LossEvidence {
     RowsDeleted,
     /// The workers have run through the whole horizon.
     Horizon,
-    /// They have done so in an earlier episode, with a job in the same [state](super::JobState).
+    /// They have done so in an earlier episode, with a job in the same [state](crate::plan::JobState).
     EarlierHorizon,
 }

@@ -27,7 +27,6 @@ pub(crate) use self::record::{
 };
 pub(crate) use self::submission::Recovery;
 pub(crate) use self::summary::{InjectedFault, REPETITIONS_MAX, Strike, Summary};
-pub(crate) use crate::plan::JobState;
 use crate::plan::Place;
 use crate::roster::Roster;
 

@@ -45,10 +45,10 @@ pub(crate) use self::tally::Tally;
 pub(crate) use self::witness::Witnesses;
 pub(crate) use self::witnessed::Witnessed;
 use crate::history::{
-    Ending, Entry, Exit, History, Horizon, JobState, LossEvidence, LostJob, Position, Postponement,
-    Record, Recovery, Summary, is_skip,
+    Ending, Entry, Exit, History, Horizon, LossEvidence, LostJob, Position, Postponement, Record,
+    Recovery, Summary, is_skip,
 };
-use crate::plan::Place;
+use crate::plan::{JobState, Place};
 use crate::roster::Roster;
 use crate::time::{NOTABLE_LATENESS, allowed_lateness, horizon, max_delay};
 
@@ -117,10 +117,9 @@ fn is_in_expected_state(summary: &Summary) -> bool {
     let Some(plan) = summary.plans.last() else {
         return false;
     };
-    let Some(expected @ [_, ..]) = plan.expected_states.as_deref() else {
-        return false;
-    };
-    (plan.fault().is_none() || !summary.own_faults().is_empty())
+    let expected = &plan.expected_states;
+    !expected.is_empty()
+        && (plan.fault().is_none() || !summary.own_faults().is_empty())
         && summary
             .unfinished_states()
             .iter()
@@ -380,13 +379,12 @@ impl Judge {
     /// replaces that day, unless a job is in another state than the [expected](crate::plan::Plan::expected_states) ones.
     pub(crate) fn needs_day(&self) -> bool {
         let summary = self.summary();
-        let has_other_state = |known: &Vec<JobState>| {
-            let states = summary.unfinished_states();
-            // Once the skipped day has begun, it continues even if a job enters an expected state.
-            !summary.is_exact() || states.iter().any(|state| !known.contains(state))
-        };
         let plan = summary.plan();
-        plan.timers.patience.is_none() || plan.expected_states.as_ref().is_some_and(has_other_state)
+        let is_expected = |state: &JobState| plan.expected_states.contains(state);
+        plan.timers.patience.is_none()
+            // Once the skipped day has begun, it continues even if a job enters an expected state.
+            || !summary.is_exact()
+            || !summary.unfinished_states().iter().all(is_expected)
     }
 
     /// Returns whether a job has waited in one of the [expected](crate::plan::Plan::expected_states) states, since the fault of

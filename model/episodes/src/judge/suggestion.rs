@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::fault::FaultKind;
 
 use super::witness::{Excerpt, OTHER_ORDERS, with_last, with_starts};
-use crate::history::{Ending, InjectedFault, JobState, Summary};
-use crate::plan::{Action, Place, Plan, Trigger};
+use crate::history::{Ending, InjectedFault, Summary};
+use crate::plan::{Action, JobState, Place, Plan, Trigger};
 use crate::roster::Roster;
 use crate::time::{BRIEF, HOUR, LOST_AFTER, SETTLING, TAIL};
 
@@ -175,6 +175,14 @@ impl Suggestion {
         runs
     }
 
+    /// Lets the exact `plan` wait for a job for as long as the witnesses of the suggestion would.
+    pub(crate) fn set_patience_of(&self, plan: &mut Plan, horizon: i64) {
+        if let Some(witness) = self.plans(&self.excerpt, horizon).pop() {
+            plan.timers.patience = plan.timers.patience.max(witness.timers.patience);
+            plan.expected_states = witness.expected_states;
+        }
+    }
+
     /// Returns the exact plans for an `excerpt` that ends with the episodes of the suggestion.
     fn plans(&self, excerpt: &Excerpt, horizon: i64) -> Vec<Plan> {
         let settling = match self.question {
@@ -196,7 +204,7 @@ impl Suggestion {
         }
         if self.question == Question::Recovery {
             let states = self.subjects.iter().map(|(it, _)| it.state.clone());
-            plans[last].expected_states = Some(states.collect());
+            plans[last].expected_states = states.collect();
         }
         if self.question == Question::Rest {
             plans[last].settling.micros = horizon.max(LOST_AFTER) + TAIL;

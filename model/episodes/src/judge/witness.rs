@@ -127,7 +127,6 @@ impl Excerpt {
             let is_last = at + 1 == self.episodes.len();
             let settling = SHORT_SETTLING.max(i64::from(is_last) * settling);
             let mut plan = plan.exact(Some(horizon.max(2 * micros).max(settling)), settling);
-            plan.expected_states = Some(Vec::new());
             for rule in plan
                 .rules
                 .iter_mut()
@@ -193,13 +192,8 @@ impl Witnesses {
                 let waited = finding.end.micros - summary.beginnings[last];
                 let is_witness = summary.plan().is_exact();
                 own.timers.patience = is_witness.then_some(horizon.max(2 * waited));
-                own.expected_states = Some(
-                    [
-                        summary.episode.horizon_states.clone(),
-                        summary.unfinished_states(),
-                    ]
-                    .concat(),
-                );
+                own.expected_states = summary.episode.horizon_states.clone();
+                own.expected_states.extend(summary.unfinished_states());
             }
             if let Some(faulty) = earlier.iter_mut().rfind(|it| it.fault().is_some()) {
                 faulty.settling.micros += i64::from(finding.repeated_job.is_some()) * AFTERMATH;

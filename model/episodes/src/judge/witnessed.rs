@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::fault::FaultKind;
 
 use super::suggestion::{Question, Subject, Suggestion};
-use crate::history::JobState;
+use crate::plan::JobState;
 use crate::plan::Place;
 use crate::time::HOUR;
 

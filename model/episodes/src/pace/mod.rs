@@ -20,10 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::fault::FaultKind;
 
 use super::history::{
-    Ending, Entry, EventRole, Horizon, JobState, LostJob, Position, REPETITIONS_MAX, Record,
-    Summary,
+    Ending, Entry, EventRole, Horizon, LostJob, Position, REPETITIONS_MAX, Record, Summary,
 };
-use super::plan::{Action, Plan, Punctuality};
+use super::plan::{Action, JobState, Plan, Punctuality};
 use super::time::{LOST_AFTER, SECOND, SETTLING};
 
 /// The number of steps without progress for which an ordinary episode keeps to its bounds. A settled one then ends, and

@@ -8,7 +8,7 @@
 //! * `delay` measures how long a delay must be to repeat a job.
 //! * `failures` finds out what becomes of a job whose handler fails.
 //! * `shrink` simplifies a counterexample, and `saved` repeats its episodes in a later check.
-//! * `adaptation` repairs those episodes if the workers have changed.
+//! * `adaptation` repairs those episodes if the workers have changed, and `saved_recoveries` keeps a skip from letting them pass.
 //! * `examples` keeps a passing run for each row of the table.
 //! * `profile` passes the places from the first series to the later ones.
 
@@ -23,6 +23,7 @@ mod profile;
 mod runs;
 mod saved;
 mod saved_episodes;
+mod saved_recoveries;
 mod sequence;
 mod shrink;
 mod solos;

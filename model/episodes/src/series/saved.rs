@@ -225,7 +225,7 @@ impl SeriesRun<'_> {
     }
 
     /// Like [`resolve`](Self::resolve), but a finding that a control excuses is no pass.
-    fn resolve_saved(&mut self, judgment: Judgment) -> Result<(), Halt> {
+    pub(super) fn resolve_saved(&mut self, judgment: Judgment) -> Result<(), Halt> {
         let has_passed = matches!(judgment, Judgment::Passed);
         self.resolve(judgment)?;
         if has_passed {
@@ -251,6 +251,7 @@ impl SeriesRun<'_> {
         let mut best: Option<(Merit, Variant, Trial)> = None;
         let mut has_undecided_place = false;
         let mut is_accounted = false;
+        let mut recoveries = Vec::new();
         for repairs_left in (0..=REPAIRS_MAX).rev() {
             let Some(variant) = next.take() else { break };
             self.trials.runner.added_sites = order.map(|_| variant.added_sites.clone());
@@ -312,6 +313,12 @@ impl SeriesRun<'_> {
                     missed_fault,
                 };
                 best = Some((merit, variant, trial));
+                // A failed job for which the workers account needs no recovery.
+                recoveries = if is_accounted {
+                    Vec::new()
+                } else {
+                    self.take_recoveries()
+                };
             }
             if next.is_none() || repairs_left == 0 || is_last {
                 break;
@@ -320,11 +327,12 @@ impl SeriesRun<'_> {
         let Some((merit, variant, mut trial)) = best else {
             return Ok(());
         };
+        self.trials.runner.added_sites = order.map(|_| variant.added_sites.clone());
         if !merit.has_passed {
-            self.trials.runner.added_sites = Some(variant.added_sites.clone());
             let judgment = self.rerun_saved(&variant.episodes)?;
             self.resolve_saved(judgment)?;
         }
+        self.decide_recoveries(&variant.episodes, recoveries)?;
         if let Some(reason) = merit.doubt(next.is_some() || has_undecided_place) {
             return Err(Halt::Stopped(reason));
         }
@@ -379,7 +387,11 @@ impl SeriesRun<'_> {
         }
         self.trials.judge.tally.counts.episodes = variant.episodes.found_in;
         let judgment = self.rerun_saved(&variant.episodes)?;
-        match self.resolve_saved(judgment) {
+        let result = self.resolve_saved(judgment).and_then(|()| {
+            let recoveries = self.take_recoveries();
+            self.decide_recoveries(&variant.episodes, recoveries)
+        });
+        match result {
             Err(halt) if is_other_failure(&halt, property) => Ok(false),
             Err(halt @ (Halt::Failed(_) | Halt::Error(_))) => Err(halt),
             result => Ok(result.is_ok()),

@@ -48,12 +48,21 @@ impl SeriesRun<'_> {
         Ok(())
     }
 
+    /// Returns whether the result of the series depends on `suggestion`. A replay has no table, so it asks only whether its jobs are lost.
+    fn is_concerned_with(&self, suggestion: &Suggestion) -> bool {
+        if self.is_replay {
+            suggestion.question == Question::Recovery
+        } else {
+            suggestion.kind == self.series.fault
+        }
+    }
+
     /// Returns the position of the open suggestion to decide next, and whether a pass depends on it. Those come first, and
     /// include a repetition that saves the witness of a recovery.
     fn next_suggestion(&self) -> Option<(usize, bool)> {
         let judge = &self.trials.judge;
         let is_open = |it: &Suggestion| {
-            it.kind == self.series.fault && it.miss.is_none() && !judge.witnessed.covers(it)
+            self.is_concerned_with(it) && it.miss.is_none() && !judge.witnessed.covers(it)
         };
         let open = || {
             judge
@@ -86,14 +95,16 @@ impl SeriesRun<'_> {
     pub(crate) fn note_open_suggestions(&mut self) {
         let series = self.series;
         for suggestion in std::mem::take(&mut self.trials.judge.suggestions) {
-            let judge = &mut self.trials.judge;
-            if suggestion.kind != series.fault || judge.witnessed.covers(&suggestion) {
+            if !self.is_concerned_with(&suggestion)
+                || self.trials.judge.witnessed.covers(&suggestion)
+            {
                 continue;
             }
+            let judge = &mut self.trials.judge;
             let place = suggestion.place_beside(&judge.path);
             match (suggestion.miss, series.fault.zip(place)) {
                 // A pass needs no generated run, so one that cannot be repeated is as good as one that was never drawn.
-                (Some(_), _) if !series.is_sweep() && !series.is_extra() => {}
+                (Some(_), _) if !(series.is_sweep() || series.is_extra() || self.is_replay) => {}
                 (Some(Miss::Unreached), Some((kind, place))) if series.is_sweep() => {
                     judge.witnessed.add_unreached(kind, place);
                 }

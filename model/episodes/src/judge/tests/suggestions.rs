@@ -46,7 +46,7 @@ fn a_job_after_the_fault_needs_a_witness_if_it_outlasts_a_horizon() {
 fn a_state_that_a_witness_expects_counts_only_after_its_fault() {
     let crash = Action::Inject(Fault::new(Injection::Crash, 0));
     let witness = Plan {
-        expected_states: Some(vec![crate::plan::JobState::default()]),
+        expected_states: vec![crate::plan::JobState::default()],
         ..plan(vec![Trigger::Now.then(crash)]).exact(Some(HOUR), 0)
     };
     let before = begin(witness).job().wait(SECOND, 0);
