@@ -395,9 +395,9 @@ impl<'a> Episodes<'a> {
         let least = meter.total() / 10;
         let steps = (meter.left() / 3 * 2).clamp(least, meter.total() / 4);
         self.run_first_round(steps, meter, on_progress);
-        self.strike_recoveries(least.max(meter.left() / 4), meter, on_progress);
+        self.strike_recoveries(meter, on_progress);
         while self.run_pass(Extent::AllPoints, None, meter, on_progress) {}
-        self.strike_recoveries(meter.left(), meter, on_progress);
+        self.strike_recoveries(meter, on_progress);
         self.second_thread.take();
     }
 
@@ -425,25 +425,17 @@ impl<'a> Episodes<'a> {
         }
     }
 
-    /// Spends about `steps` on crashes at the recovery points that the sweeps have revealed so far.
-    fn strike_recoveries(&mut self, steps: u64, meter: &Meter, on_progress: &mut OnProgress<'_>) {
+    /// Lets a worker crash at each recovery point that the sweeps have revealed so far.
+    fn strike_recoveries(&mut self, meter: &Meter, on_progress: &mut OnProgress<'_>) {
         let kinds = self.case.bounds.faults();
         let crashes = (2..).zip(kinds).find(|(_, kind)| *kind == FaultKind::Crash);
         let Some((number, kind)) = crashes.filter(|_| self.may_continue()) else {
             return;
         };
         self.profile.plan_recovery_points();
-        let series = Series {
-            core_steps: steps,
-            ..self.series(number, Extent::RecoveryPoints, 0, meter)
-        };
-        // Each episode has two faults, and must not be cut short.
-        let is_affordable = |left: Remainder| {
-            let cost = (2 + OVERHEAD_EPISODES) * left.steps_per_episode;
-            left.recovery_episodes > 0 && steps > 0 && cost < self.limits(series, meter).all
-        };
-        if !self.is_violated(Some(kind)) && self.profile.remainder(kind).is_some_and(is_affordable)
-        {
+        let left = self.profile.remainder(kind);
+        if !self.is_violated(Some(kind)) && left.is_some_and(|it| it.recovery_episodes > 0) {
+            let series = self.series(number, Extent::RecoveryPoints, 0, meter);
             self.run(series, meter, on_progress);
         }
     }

@@ -65,6 +65,24 @@ fn a_crash_between_the_two_writes_of_a_reaper_loses_the_job() {
         .assert_says("at 4 of 4 places");
 }
 
+/// Each poll leaves an expired lease without a job, so the reaper's first write also occurs without a fault.
+#[test]
+fn a_crash_follows_the_first_write_of_a_recovery_even_if_that_is_routine() {
+    const STRAY: &str = "INSERT INTO lease VALUES (0, now() + interval '1 second')";
+    reaping_queue(false, "1 minute", &[STRAY], 20.0)
+        .run()
+        .assert_fails("none: once; crash: NEVER after two faults");
+}
+
+/// This budget does not even cover the row without a fault.
+#[test]
+fn a_recovery_meets_a_crash_even_if_the_budget_is_spent() {
+    reaping_queue(false, "1 minute", &[], 1.0)
+        .budget(2_500)
+        .run()
+        .assert_fails("none: unknown; crash: NEVER after two faults");
+}
+
 #[test]
 fn a_recovery_from_two_faults_that_the_reserve_cannot_follow_leaves_the_row_unknown() {
     const RESCUE: &str = "UPDATE job SET attempts = 0 WHERE attempts = 1 \

@@ -63,6 +63,8 @@ pub(crate) struct AimedFault {
     is_retried: bool,
     /// Whether this is the [brief twin](sweep::Sweep::add_brief_faults) of a longer fault.
     pub(crate) is_twin: bool,
+    /// Whether it strikes during the recovery from [another fault](sweep::Sweep::cause_of).
+    is_second: bool,
 }
 
 impl AimedFault {
@@ -73,6 +75,7 @@ impl AimedFault {
             has_late_rival: false,
             is_retried: false,
             is_twin: false,
+            is_second: false,
         }
     }
 }

@@ -317,6 +317,7 @@ fn draw_fault(
         has_late_rival,
         is_retried: false,
         is_twin: false,
+        is_second: false,
     })
 }
 

@@ -3,11 +3,13 @@
 //! The code that recovers a job runs rarely, and no episode without a fault reaches it. If it takes several
 //! commits, a crash between them can leave the job in a state from which nothing recovers it. The sweep of
 //! crashes therefore repeats the fault that has revealed such a write, and lets its worker crash just after it.
+//! The worker also crashes just before it, since a recovery can begin with a write that occurs without a fault too, as
+//! when a reaper deletes the row of an idle worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{AimedFault, Catalog};
-use crate::history::{Entry, EventRole, Record};
+use crate::history::{Entry, EventRole, History, Record};
 use crate::plan::{Action, Injection, Place, PlaceKind, Plan};
 use crate::roster::Roster;
 use crate::time::NOTABLE_LATENESS;
@@ -17,6 +19,8 @@ use crate::time::NOTABLE_LATENESS;
 struct Rank {
     /// Whether the worker waits before its next commit. If not, the write is probably only half of a change.
     is_last: bool,
+    /// Whether the first fault has struck no job. The write may then belong to a job that an earlier episode has left.
+    has_missed_job: bool,
     /// Whether the first fault is no crash. Its worker may then still finish the job, and so hide a broken recovery.
     may_survive: bool,
     /// The number of steps of the budget that the episode has taken.
@@ -103,16 +107,21 @@ impl Recoveries {
             .extend(commits.iter().map(|commit| commit.place));
     }
 
-    /// Learns from the `entries` of an episode with the fault `cause`, which has taken `steps` steps
+    /// Learns from the latest episode of `history`, which has had the fault `cause` and has taken `steps` steps
     /// of the budget. A crash after the last handler could lose no job, so the writes after that do not count.
     pub(crate) fn add_episode(
         &mut self,
-        entries: &[Entry],
+        history: &History,
         roster: &Roster,
         cause: AimedFault,
         steps: u64,
     ) {
-        let commits = commits(entries, roster);
+        let commits = commits(history.last_episodes(1), roster);
+        let has_met_job = history
+            .summary()
+            .own_faults()
+            .iter()
+            .any(|it| it.has_met_job);
         for (at, commit) in commits.iter().enumerate() {
             if commit.is_disturbed && commit.has_open_job {
                 let mut round = commits[at + 1..]
@@ -121,6 +130,7 @@ impl Recoveries {
                 let is_last = !round.any(|later| later.worker == commit.worker);
                 let rank = Rank {
                     is_last,
+                    has_missed_job: !has_met_job,
                     may_survive: cause.fault.injection != Injection::Crash,
                     steps,
                 };

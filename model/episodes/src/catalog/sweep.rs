@@ -37,6 +37,8 @@ pub(crate) enum Part {
     /// The [failing queries](Sweep::add_failing_queries), each of which is followed by solos that end the run.
     /// The [death of a handler's process](Sweep::add_handler_faults) belongs here for the same reason.
     FailingQueries,
+    /// The crashes at the [recovery points](Sweep::add_recovery_point), which have series of their own.
+    Recoveries,
 }
 
 /// The faults of a sweep that remain, and the points at which earlier ones have struck.
@@ -184,11 +186,8 @@ impl Sweep {
                 }
                 let trigger = Trigger::at(place, moment);
                 sweep.remaining.push_back(AimedFault {
-                    trigger,
-                    fault,
                     has_late_rival,
-                    is_retried: false,
-                    is_twin: false,
+                    ..AimedFault::new(trigger, fault)
                 });
                 // No worker knows about a job whose claim has lost its reply, so that job depends on the recovery.
                 // If the outage spares the other workers, they hide that the recovery does not survive a restart.
@@ -235,11 +234,11 @@ impl Sweep {
         };
         let possible = ways.iter().filter(|(_, length)| *length > 0);
         let faults = possible.map(|&(injection, length)| AimedFault {
-            trigger: Trigger::at(place, Moment::Before),
-            fault: Fault::new(injection, length),
             has_late_rival: true,
-            is_retried: false,
-            is_twin: false,
+            ..AimedFault::new(
+                Trigger::at(place, Moment::Before),
+                Fault::new(injection, length),
+            )
         });
         self.faults_of(Part::LateStarts).extend(faults);
     }
@@ -353,24 +352,24 @@ impl Sweep {
         self.prioritize();
     }
 
-    /// Plans a crash just after the write at a [recovery point](super::recovery), unless it is a point already.
+    /// Plans the crashes before and after the write at a [recovery point](super::recovery), unless they are planned already
+    /// or `place` is a core point.
     pub(crate) fn add_recovery_point(&mut self, place: Place, cause: AimedFault) {
-        if self.causes.contains_key(&place)
-            || self.hit.contains(&place)
-            || self.open_points().contains(&place)
-        {
+        if self.causes.contains_key(&place) || self.path.is_core(place) {
             return;
         }
         self.causes.insert(place, cause);
-        let crash = Fault::new(Injection::Crash, 0);
-        let aimed = AimedFault::new(Trigger::at(place, Moment::After), crash);
-        self.faults_of(Part::Main).push_back(aimed);
-        self.prioritize();
+        let crashes = [Moment::After, Moment::Before].map(|moment| AimedFault {
+            is_second: true,
+            ..AimedFault::new(Trigger::at(place, moment), Fault::new(Injection::Crash, 0))
+        });
+        self.faults_of(Part::Recoveries).extend(crashes);
     }
 
     /// Returns the fault that must precede `aimed`, if that strikes at a recovery point.
     pub(crate) fn cause_of(&self, aimed: &AimedFault) -> Option<AimedFault> {
-        self.causes.get(&aimed.trigger.place()?).copied()
+        let place = aimed.trigger.place().filter(|_| aimed.is_second)?;
+        self.causes.get(&place).copied()
     }
 
     /// Returns `aimed` if its episode may reveal recovery points, for which it must have one fault.
@@ -404,8 +403,8 @@ impl Sweep {
         self.prioritize();
     }
 
-    /// Puts the faults at the core points first. The recovery points and the other places of the path of a job
-    /// follow, and periodic maintenance comes last.
+    /// Puts the faults at the core points first. The other places of the path of a job follow, and periodic
+    /// maintenance comes last.
     fn prioritize(&mut self) {
         let path = &self.path;
         let mut faults = Vec::from(std::mem::take(&mut self.remaining));
@@ -413,11 +412,7 @@ impl Sweep {
             let is_maintenance = aimed.trigger.place().is_some_and(|place| {
                 place.is_work() && !path.core.is_empty() && !path.places.contains(&place)
             });
-            (
-                !self.is_core(aimed),
-                self.cause_of(aimed).is_none(),
-                is_maintenance,
-            )
+            (!self.is_core(aimed), is_maintenance)
         });
         self.remaining = faults.into();
     }
@@ -427,6 +422,7 @@ impl Sweep {
     pub(crate) fn is_core(&self, aimed: &AimedFault) -> bool {
         let place = aimed.trigger.place();
         !self.path.core.is_empty()
+            && !aimed.is_second
             && (aimed.has_late_rival
                 || place.is_none_or(|place| {
                     self.path.is_core(place) || self.path.inner_writes.contains(&place)
@@ -526,9 +522,9 @@ impl Sweep {
         self.remaining.iter().chain(other_parts)
     }
 
-    /// Returns the number of faults that remain.
+    /// Returns the number of faults that remain, except those at recovery points.
     pub(crate) fn episodes(&self) -> u64 {
-        self.pending().count() as u64
+        self.pending().filter(|aimed| !aimed.is_second).count() as u64
     }
 
     /// Returns the number of faults that remain at the core points.
@@ -538,9 +534,7 @@ impl Sweep {
 
     /// Returns the number of faults that remain at recovery points.
     pub(crate) fn recovery_episodes(&self) -> u64 {
-        self.pending()
-            .filter_map(|aimed| self.cause_of(aimed))
-            .count() as u64
+        self.pending().filter(|aimed| aimed.is_second).count() as u64
     }
 
     /// Returns the points at which some planned fault has not struck, although it may be possible.
@@ -661,8 +655,9 @@ mod tests {
         let cause = sweep.as_cause(sweep.upcoming().unwrap()).unwrap();
         sites(&mut sweep, |_| Strike::Hit);
         let place = seen(&[PlaceKind::Write], &[]).all()[0];
-        for expected in [1, 0] {
+        for expected in [2, 0] {
             sweep.add_recovery_point(place, cause);
+            sweep.select(Part::Recoveries);
             assert_eq!(sites(&mut sweep, |_| Strike::Impossible).len(), expected);
         }
     }

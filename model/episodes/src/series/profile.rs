@@ -85,7 +85,7 @@ pub struct Remainder {
     pub core_episodes: u64,
     /// The number of episodes that remain at recovery points.
     pub recovery_episodes: u64,
-    /// The number of episodes that remain at all points.
+    /// The number of episodes that remain at all points but those.
     pub episodes: u64,
     /// The number of episodes that the sweep has had.
     pub played: u64,
@@ -337,6 +337,9 @@ impl WorkerProfile {
                     let names = Vec::from_iter(missing.iter().map(|point| point.with_article()));
                     let fault = kind.with_article();
                     format!("{fault} was not fully tried at {}", names.join(", or at "))
+                }
+                _ if sweep.as_ref().is_some_and(|it| it.recovery_episodes() > 0) => {
+                    "a crash was not fully tried during a recovery".to_owned()
                 }
                 (fault, _) if self.lacks_full_batch(fault) && !is_violated => {
                     "the budget did not suffice for a full batch of jobs".to_owned()

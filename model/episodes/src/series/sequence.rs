@@ -247,11 +247,12 @@ impl SeriesRun<'_> {
             core: end.saturating_add(extra_steps),
             others: end,
         };
-        sweep.select(Part::Main);
         if self.series.extent == Extent::RecoveryPoints {
+            sweep.select(Part::Recoveries);
             self.sweep(sweep, kind, ends)?;
             return self.test_liveness(false);
         }
+        sweep.select(Part::Main);
         // A series that continues a sweep begins with the core points, which may all be in later parts.
         if sweep.played() == 0
             || sweep.core_episodes() == 0
@@ -308,10 +309,8 @@ impl SeriesRun<'_> {
         let cost = |episodes| episodes * sweep.steps_per_episode();
         match sweep.upcoming() {
             None => false,
-            Some(aimed) if !has_struck || aimed.is_twin => true,
-            Some(aimed) if sweep.is_core(&aimed) || sweep.cause_of(&aimed).is_some() => {
-                spent < ends.core
-            }
+            Some(aimed) if !has_struck || aimed.is_twin || sweep.part() == Part::Recoveries => true,
+            Some(aimed) if sweep.is_core(&aimed) => spent < ends.core,
             // Other points must leave steps for the core points of later parts, and for the longest episode, since
             // any excess is missing from the last kinds of faults. However, a sweep that can finish with half its
             // share again may take that from the steps of its core points, because a later series would start the workers and wait for a day again.
@@ -356,9 +355,9 @@ impl SeriesRun<'_> {
             && roster.has_contract
             && roster.has_producer()
         {
-            let entries = self.trials.judge.history().last_episodes(1);
+            let history = self.trials.judge.history();
             let mut recoveries = self.profile.recoveries.borrow_mut();
-            recoveries.add_episode(entries, roster, cause, work::spent() - start);
+            recoveries.add_episode(history, roster, cause, work::spent() - start);
         }
         Ok(strike)
     }
@@ -424,7 +423,10 @@ impl SeriesRun<'_> {
                 result = result
                     .and_then(|()| self.with_reserve(aimed.is_twin, Self::test_workers_alone));
             }
-            sweep.record_cost(work::spent() - start);
+            // An episode that the reserve has paid for says nothing about the cost of the others.
+            if !self.series.is_extra() {
+                sweep.record_cost(work::spent() - start);
+            }
             result?;
         }
         Ok(())

@@ -75,7 +75,7 @@ pub enum Extent {
     /// holds, some random episodes, the races and the backlogs.
     AllPoints,
     /// The crashes at the *recovery points*, which are the writes that occur only after a fault. They must have
-    /// been [planned](WorkerProfile::plan_recovery_points), and may use the series' `core_steps`.
+    /// been [planned](WorkerProfile::plan_recovery_points).
     RecoveryPoints,
     /// The runs with which the generator begins for this kind of fault, such as one with a full batch.
     FirstRuns,
@@ -94,9 +94,11 @@ impl Series {
     }
 
     /// Returns whether the reserve pays for the series, so that it runs even if the budget is spent. That is so for the
-    /// shutdown of a worker with a full batch, which alone may outlast the time that a shutdown allows.
+    /// shutdown of a worker with a full batch, which alone may outlast the time that a shutdown allows, and for the crashes
+    /// during a recovery, which alone can interrupt one.
     pub fn is_extra(self) -> bool {
-        self.extent == Extent::FirstRuns && self.fault == Some(FaultKind::Shutdown)
+        self.extent == Extent::RecoveryPoints
+            || (self.extent == Extent::FirstRuns && self.fault == Some(FaultKind::Shutdown))
     }
 
     /// Returns whether the series aims at each point in turn.
