@@ -7,7 +7,7 @@ use rowlock_scripted::postgres::Connection;
 
 use crate::check::{Check, Outcome};
 use crate::poller::{
-    DELETE, Idle, Poller, claim, finish, ids, lease, queue, report_handled, run, sleep,
+    DELETE, Idle, Poller, claim, finish, ids, lease, queue, queue_with, report_handled, run, sleep,
 };
 use crate::recovery::exhaust_reserve;
 use crate::witnesses::renewing_by_name;
@@ -119,6 +119,68 @@ fn a_rare_release_meets_a_batch_that_has_outlasted_its_lease() {
 #[test]
 fn a_rare_release_repeats_no_job_of_a_batch_that_fits_its_lease() {
     releasing_rarely(110).run().assert_passes("none: once");
+}
+
+/// Returns the check of workers that send `beat` every 20 s. Every 25 minutes, each deletes the workers without a recent
+/// heartbeat, and releases the jobs of unknown owners.
+fn reaping_rarely(beat: &'static str) -> Check {
+    const REGISTER: &str = "INSERT INTO worker VALUES ($1, now())";
+    async fn keep_beating(process: &Process, beat: &str, name: &str) -> Outcome {
+        let db = &mut Connection::open(process).await?;
+        loop {
+            sleep(process, 20.0).await;
+            db.execute(beat, &[&name]).await?;
+        }
+    }
+    async fn keep_reaping(process: &Process) -> Outcome {
+        let db = &mut Connection::open(process).await?;
+        loop {
+            sleep(process, 1_501.0).await;
+            run(
+                db,
+                "DELETE FROM worker WHERE seen < now() - interval '1 minute'",
+            )
+            .await?;
+            run(
+                db,
+                "UPDATE job SET owner = NULL WHERE owner NOT IN (SELECT name FROM worker)",
+            )
+            .await?;
+        }
+    }
+    let main = move |process: Process| async move {
+        let db = &mut Connection::open(&process).await?;
+        let name = process.random().to_string();
+        db.execute(REGISTER, &[&name]).await?;
+        let (beater, reaper, own) = (process.clone(), process.clone(), name.clone());
+        process.spawn(async move { drop(keep_beating(&beater, beat, &own).await) });
+        process.spawn(async move { drop(keep_reaping(&reaper).await) });
+        let take = claim("owner = $1", "owner IS NULL", 10);
+        loop {
+            for job in ids(db, &take, &[&name]).await? {
+                sleep(&process, 2.1).await;
+                finish(&process, db, job).await?;
+            }
+            sleep(&process, 5.0).await;
+        }
+    };
+    let setup = "CREATE TABLE worker (name text PRIMARY KEY, seen timestamptz)";
+    queue_with(setup)
+        .workers(main)
+        .faults("delay")
+        .budget(8_000)
+}
+
+#[test]
+fn a_rare_reaper_meets_a_later_job_of_a_worker_that_was_taken_for_dead() {
+    reaping_rarely("UPDATE worker SET seen = now() WHERE name = $1")
+        .run()
+        .assert_fails("none: once; delay: TWICE");
+    reaping_rarely(
+        "INSERT INTO worker VALUES ($1, now()) ON CONFLICT (name) DO UPDATE SET seen = now()",
+    )
+    .run()
+    .assert_passes("none: once; delay: twice");
 }
 
 /// The worker deletes each job of its batch just before the handler. The release has its own task, so a rival finds a

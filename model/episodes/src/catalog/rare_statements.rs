@@ -7,6 +7,8 @@
 //! 2. An exact run shows when a batch ends, and when an idle worker next sends each rare statement.
 //! 3. The same run is repeated with a batch that arrives so much later that it ends just after that statement. If the
 //!    statement then changes a row, the batch arrives once more a poll later, so that a rival has the time to take that row.
+//!
+//! The runs are repeated after a long pause of one worker, because all its later claims may then count as expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,7 @@
 
 use rowlock_model::work::{self, Allowance};
 
+use super::profile::Habits;
 use super::state::{Halt, SeriesRun};
 use super::trials::{Start, Trial};
 use crate::catalog::backlog::{Backlog, BacklogFacts, gap_note, test_further_backlogs};
@@ -9,7 +10,7 @@ use crate::catalog::generator::Load;
 use crate::catalog::job_path::JobPath;
 use crate::catalog::rare_statements::Routine;
 use crate::judge::{Judgment, Unknown};
-use crate::plan::Plan;
+use crate::plan::{Action, Fault, Plan, Trigger};
 use crate::time::{BRIEF, SHORT_SETTLING};
 
 impl SeriesRun<'_> {
@@ -53,26 +54,39 @@ impl SeriesRun<'_> {
         };
         let notes = test_further_backlogs(&first, claim_may_expire, &mut run)?;
         self.gaps.notes.extend(notes);
-        let jobs = self
-            .profile
-            .load
-            .get()
-            .map_or(1 + usize::from(path.takes_several), |load| load.jobs);
+        let jobs = self.batch_size(path);
         if is_complete && claim_may_expire && path.micros * jobs as i64 > BRIEF {
-            is_complete = self.test_rare_statements(jobs, path, &habits.polls)?;
+            is_complete = self.test_rare_statements(habits, None)?;
         }
         self.profile.has_full_batch.set(is_complete);
         Ok(())
     }
 
-    /// Lets a batch of this many `jobs` end just after each [rare statement](crate::catalog::rare_statements). Returns
-    /// whether all runs could be judged.
-    fn test_rare_statements(
-        &mut self,
-        jobs: usize,
-        path: &JobPath,
-        polls: &[u64],
-    ) -> Result<bool, Halt> {
+    /// Returns the number of jobs that a worker takes at once on this `path`, as far as that is known.
+    fn batch_size(&self, path: &JobPath) -> usize {
+        let load = self.profile.load.get();
+        load.map_or(1 + usize::from(path.takes_several), |load| load.jobs)
+    }
+
+    /// Aims a batch at the rare statements once more, and gives it to a worker that has had the longest pause. Its rivals
+    /// may have taken it for dead, and a reaper then releases every job that it claims later.
+    ///
+    /// # Errors
+    /// Returns the failure of such a run, or the reason why the check cannot go on.
+    pub(super) fn test_rare_statements_after_pause(&mut self) -> Result<(), Halt> {
+        let habits = self.profile.habits.get().filter(|it| it.path.micros > 0);
+        if let Some(habits) = habits.filter(|_| self.profile.has_full_batch.get())
+            && let Some(pause) = self.longest_pause()
+        {
+            self.with_reserve(true, |run| run.test_rare_statements(habits, Some(pause)))?;
+        }
+        Ok(())
+    }
+
+    /// Lets a batch end just after each [rare statement](crate::catalog::rare_statements), in runs that begin with the
+    /// episode `first`. Returns whether all runs could be judged.
+    fn test_rare_statements(&mut self, habits: &Habits, first: Option<Plan>) -> Result<bool, Halt> {
+        let Habits { path, polls, .. } = habits;
         let judgment = self
             .trials
             .run(Trial::uncounted(vec![self.catalog.idle()], Start::Next))?;
@@ -84,22 +98,28 @@ impl SeriesRun<'_> {
         if routine.period == 0 {
             return Ok(true);
         }
-        let plan = self
-            .catalog
-            .timed_batch(jobs, 0, routine.period + SHORT_SETTLING);
-        if self.play_backlog(plan, Start::Next)?.is_some() {
+        let jobs = self.batch_size(path);
+        let play = |run: &mut Self, arrival, settling, start| {
+            let mut plan = run.catalog.timed_batch(jobs, arrival, settling);
+            plan.rules.extend(
+                first
+                    .is_some()
+                    .then_some(Trigger::Now.then(Action::PreferStruck)),
+            );
+            run.play_backlog(first.iter().cloned().chain([plan]).collect(), start)
+        };
+        if play(self, 0, routine.period + SHORT_SETTLING, Start::Next)?.is_some() {
             return Ok(false);
         }
         let start = Start::SameAs(self.trials.judge.summary().number);
         // A rival needs this long to finish a job that it has taken over.
         let settling = 2 * path.micros + routine.poll + SHORT_SETTLING;
-        for arrival in routine.arrivals(self.trials.judge.history().entries(), path) {
+        for arrival in routine.arrivals(self.trials.judge.history().last_episodes(1), path) {
             for margin in [0, routine.poll.max(SHORT_SETTLING)] {
-                let plan = self.catalog.timed_batch(jobs, arrival + margin, settling);
-                if self.play_backlog(plan, start)?.is_some() {
+                if play(self, arrival + margin, settling, start)?.is_some() {
                     return Ok(false);
                 }
-                if !routine.has_rare_write(self.trials.judge.history().entries()) {
+                if !routine.has_rare_write(self.trials.judge.history().last_episodes(1)) {
                     break;
                 }
             }
@@ -125,7 +145,7 @@ impl SeriesRun<'_> {
         let plan = self.catalog.backlog(backlog, settling, are_old);
         let age = plan.advance();
         let start = work::done();
-        if let Some(reason) = self.play_backlog(plan, Start::Next)? {
+        if let Some(reason) = self.play_backlog(vec![plan], Start::Next)? {
             // A pass does not depend on a drawn backlog, so it matters only if it may have shown a bug.
             if !matches!(backlog, Backlog::Drawn(_)) || matches!(reason, Unknown::Discarded(_)) {
                 self.gaps.notes.push(gap_note(backlog, &reason, age));
@@ -146,13 +166,14 @@ impl SeriesRun<'_> {
         Ok(Some(facts))
     }
 
-    /// Runs `plan` from the setup, and counts its episode. Returns the reason if that cannot be judged.
-    fn play_backlog(&mut self, plan: Plan, start: Start) -> Result<Option<Unknown>, Halt> {
-        let is_measurement = plan.ends_run();
-        let judgment = self.trials.run(Trial::new(vec![plan], start))?;
+    /// Runs `plans` from the setup, and counts them as one episode. Returns the reason if that cannot be judged.
+    fn play_backlog(&mut self, plans: Vec<Plan>, start: Start) -> Result<Option<Unknown>, Halt> {
+        let is_measurement = plans.iter().any(Plan::ends_run);
+        let row = plans.iter().find_map(Plan::fault).map(Fault::kind);
+        let judgment = self.trials.run(Trial::new(plans, start))?;
         let result = self.judge_backlog(judgment);
         if matches!(result, Ok(None) if !is_measurement) || matches!(result, Err(Halt::Failed(_))) {
-            self.trials.judge.tally.count_episode(None);
+            self.trials.judge.tally.count_episode(row);
         }
         result
     }

@@ -14,7 +14,7 @@ use crate::catalog::sweep::{Part, Sweep};
 use crate::history::Strike;
 use crate::judge::{Places, Suggestion, Unknown};
 use crate::plan::{Place, Plan};
-use crate::time::{FINAL_SETTLING, SETTLING, max_length};
+use crate::time::{FINAL_SETTLING, SETTLING, max_delay, max_length};
 
 /// The approximate number of times that the timers of idle workers fire in a simulated day.
 const ROUNDS_PER_DAY: u64 = 40;
@@ -42,7 +42,12 @@ impl SeriesRun<'_> {
         }
         self.decide_suggestions()?;
         self.control_excuse()?;
-        self.measure_delay()
+        self.measure_delay()?;
+        // This needs the size of a batch. It comes last, since its violation would leave the row without a fault unfinished.
+        if self.series.is_sweep() && self.series.fault.is_none() {
+            self.test_rare_statements_after_pause()?;
+        }
+        Ok(())
     }
 
     /// Runs the backlogs of the first series, if the budget has ended it before them.
@@ -265,7 +270,11 @@ impl SeriesRun<'_> {
             }
             let before = work::spent();
             self.play_longest()?;
-            self.suggest_long_pause(kind);
+            // A rival that counts its polls before it looks for expired claims does not get that far in a skipped hour.
+            if kind == FaultKind::Delay {
+                let suggestion = self.longest_pause().map(Suggestion::of_pause);
+                self.trials.judge.suggestions.extend(suggestion);
+            }
             self.decide_suggestions()?;
             // A late start could only show a repetition once more.
             if self.trials.judge.witnessed.repeats(Some(kind)) {
@@ -285,20 +294,12 @@ impl SeriesRun<'_> {
         Ok(())
     }
 
-    /// Asks for a witness of the longest pause in the handler, if faults of `kind` are delays and a claim may expire. A
-    /// rival that counts its polls before it looks for expired claims does not get that far in a skipped hour.
-    fn suggest_long_pause(&mut self, kind: FaultKind) {
-        let path = self.profile.habits.get().map(|habits| &habits.path);
-        let handler = path
-            .filter(|path| path.has_stored_claim)
-            .and_then(|path| path.place_of(CorePoint::Handler));
-        if let Some(handler) = handler.filter(|_| kind == FaultKind::Delay) {
-            let plan = self.catalog.longest_pause(handler);
-            self.trials
-                .judge
-                .suggestions
-                .push(Suggestion::of_pause(plan));
-        }
+    /// Returns the plan with the longest pause in the handler, if delays are allowed and a claim may expire.
+    pub(super) fn longest_pause(&self) -> Option<Plan> {
+        let path = &self.profile.habits.get()?.path;
+        let may_expire = path.has_stored_claim && max_delay(self.trials.judge.bounds()) > 0;
+        let handler = path.place_of(CorePoint::Handler).filter(|_| may_expire)?;
+        Some(self.catalog.longest_pause(handler))
     }
 
     /// Returns whether `sweep`, whose faults are of `kind`, has an upcoming one for which the series has the steps.
