@@ -1,5 +1,6 @@
 //! Runs the episodes with a [backlog](crate::catalog::backlog), each from the setup.
 
+use rowlock_model::fault::{FaultKind, RowNote};
 use rowlock_model::work::{self, Allowance};
 
 use super::profile::Habits;
@@ -7,7 +8,6 @@ use super::state::{Halt, SeriesRun};
 use super::trials::{Start, Trial};
 use crate::catalog::backlog::{Backlog, BacklogFacts, gap_note, test_further_backlogs};
 use crate::catalog::generator::Load;
-use crate::catalog::job_path::JobPath;
 use crate::catalog::rare_statements::Routine;
 use crate::judge::{Judgment, Unknown};
 use crate::plan::{Action, Fault, Plan, Trigger};
@@ -54,18 +54,11 @@ impl SeriesRun<'_> {
         };
         let notes = test_further_backlogs(&first, claim_may_expire, &mut run)?;
         self.gaps.notes.extend(notes);
-        let jobs = self.batch_size(path);
-        if is_complete && claim_may_expire && path.micros * jobs as i64 > BRIEF {
+        if is_complete && claim_may_expire {
             is_complete = self.test_rare_statements(habits, None)?;
         }
         self.profile.has_full_batch.set(is_complete);
         Ok(())
-    }
-
-    /// Returns the number of jobs that a worker takes at once on this `path`, as far as that is known.
-    fn batch_size(&self, path: &JobPath) -> usize {
-        let load = self.profile.load.get();
-        load.map_or(1 + usize::from(path.takes_several), |load| load.jobs)
     }
 
     /// Aims a batch at the rare statements once more, and gives it to a worker that has had the longest pause. Its rivals
@@ -74,11 +67,21 @@ impl SeriesRun<'_> {
     /// # Errors
     /// Returns the failure of such a run, or the reason why the check cannot go on.
     pub(super) fn test_rare_statements_after_pause(&mut self) -> Result<(), Halt> {
-        let habits = self.profile.habits.get().filter(|it| it.path.micros > 0);
-        if let Some(habits) = habits.filter(|_| self.profile.has_full_batch.get())
+        let profile = self.profile;
+        // Without the runs that lack this pause, it could be blamed for any bug. Without its sweep, its row must stay unchecked.
+        let is_ready =
+            profile.has_full_batch.get() && profile.remainder(FaultKind::Delay).is_some();
+        if let Some(habits) = profile
+            .habits
+            .get()
+            .filter(|it| is_ready && it.path.micros > 0)
             && let Some(pause) = self.longest_pause()
+            && !self.with_reserve(true, |run| run.test_rare_statements(habits, Some(pause)))?
         {
-            self.with_reserve(true, |run| run.test_rare_statements(habits, Some(pause)))?;
+            let text =
+                "a batch that meets a periodic task after a pause could not be followed to its end";
+            let row = self.row(Some(FaultKind::Delay));
+            row.add_note(RowNote::Unwitnessed, text.to_owned());
         }
         Ok(())
     }
@@ -95,10 +98,12 @@ impl SeriesRun<'_> {
         if self.judge_backlog(judgment)?.is_some() {
             return Ok(false);
         }
-        if routine.period == 0 {
+        let load = self.profile.load.get();
+        let jobs = load.map_or(1 + usize::from(path.takes_several), |load| load.jobs);
+        // A shorter batch outlasts no lease, and is over before a rival polls.
+        if routine.period == 0 || path.micros * jobs as i64 <= BRIEF.min(routine.poll) {
             return Ok(true);
         }
-        let jobs = self.batch_size(path);
         let play = |run: &mut Self, arrival, settling, start| {
             let mut plan = run.catalog.timed_batch(jobs, arrival, settling);
             plan.rules.extend(

@@ -85,7 +85,7 @@ pub struct Remainder {
     pub core_episodes: u64,
     /// The number of episodes that remain at recovery points.
     pub recovery_episodes: u64,
-    /// The number of episodes that remain at all points but those.
+    /// The number of episodes that remain at all points except the recovery points.
     pub episodes: u64,
     /// The number of episodes that the sweep has had.
     pub played: u64,

@@ -95,7 +95,7 @@ impl Series {
 
     /// Returns whether the reserve pays for the series, so that it runs even if the budget is spent. That is so for the
     /// shutdown of a worker with a full batch, which alone may outlast the time that a shutdown allows, and for the crashes
-    /// during a recovery, which alone can interrupt one.
+    /// at the recovery points, which no other series reaches.
     pub fn is_extra(self) -> bool {
         self.extent == Extent::RecoveryPoints
             || (self.extent == Extent::FirstRuns && self.fault == Some(FaultKind::Shutdown))
