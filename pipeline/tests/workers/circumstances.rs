@@ -152,7 +152,9 @@ fn reaping_rarely(beat: &'static str) -> Check {
         let db = &mut Connection::open(&process).await?;
         let name = process.random().to_string();
         db.execute(REGISTER, &[&name]).await?;
-        let (beater, reaper, own) = (process.clone(), process.clone(), name.clone());
+        let beater = process.clone();
+        let reaper = process.clone();
+        let own = name.clone();
         process.spawn(async move { drop(keep_beating(&beater, beat, &own).await) });
         process.spawn(async move { drop(keep_reaping(&reaper).await) });
         let take = claim("owner = $1", "owner IS NULL", 10);

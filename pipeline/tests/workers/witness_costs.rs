@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::fault::FaultKind::Crash;
 use rowlock_scripted::Process;
 use rowlock_scripted::postgres::Connection;
 
@@ -29,7 +30,7 @@ fn a_recovery_that_skips_keep_preventing_needs_no_witnesses_of_a_loss() {
             }
         }
     }
-    let report = queue().workers(main).faults("crash").budget(4_000).run();
+    let report = queue().workers(main).sweep(Crash).budget(4_000).run();
     report.assert_passes("none: once; crash: twice");
     let horizon_steps = 2 * 720 * 3;
     assert!(report.reserve_steps < 3 * horizon_steps);

@@ -92,7 +92,8 @@ pub(crate) fn renewing(seconds: f64, lease: &str, age: &str) -> Check {
         format!("UPDATE job SET {extend} WHERE owner = $1 AND due > now() AND {is_young}");
     let take = claim(&format!("owner = $1, {extend}"), "due <= now()", 1);
     queue().workers(move |process: Process| {
-        let (renewal, take) = (renewal.clone(), take.clone());
+        let renewal = renewal.clone();
+        let take = take.clone();
         async move {
             let name = process.random();
             let renewer = process.clone();
