@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock_model::fault::FaultKind;
 
 use super::suggestion::{Question, Subject, Suggestion};
-use crate::plan::JobState;
-use crate::plan::Place;
+use crate::plan::{JobState, Place};
 use crate::time::HOUR;
 
 /// The number of steps from which the result of a witness also serves the other kinds of faults, if its fault is

@@ -65,7 +65,7 @@ impl SeriesRun<'_> {
     /// may have taken it for dead, and a reaper then releases every job that it claims later.
     ///
     /// # Errors
-    /// Returns the failure of such a run, or the reason why the check cannot go on.
+    /// Returns the failure of such a run, or the reason why the check cannot continue.
     pub(super) fn test_rare_statements_after_pause(&mut self) -> Result<(), Halt> {
         let profile = self.profile;
         // Without the runs that lack this pause, it could be blamed for any bug. Without its sweep, its row must stay unchecked.
